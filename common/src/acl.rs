@@ -9,10 +9,11 @@ const ENTRY_BYTES: usize = 8;
 const OWNER: u8 = 0x01;
 const GROUP: u8 = 0x04;
 const OTHERS: u8 = 0x20;
-/// Tag of the entry that limits all but the owner and others. The permission bits of the group show it.
+/// Tag of the mask entry, which limits all entries except `OWNER` and `OTHERS`. The group bits of the file
+/// mode reflect the mask.
 const MASK: u8 = 0x10;
 
-/// A valid list.
+/// A validated access control list, in the format of its extended attribute.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Acl(Vec<u8>);
 
@@ -32,12 +33,12 @@ impl Acl {
         &self.0
     }
 
-    /// Whether it says more than permission bits can.
+    /// Whether this is an extended ACL: one with more entries than the permission bits can express.
     pub fn names_others(&self) -> bool {
         self.0.len() > VERSION.len() + 3 * ENTRY_BYTES
     }
 
-    /// The entries that the permission bits show: those of the owner, the group and others.
+    /// The entries for owner, group and others that map to permission bits, each with its shift in the mode.
     fn shown(&mut self) -> impl Iterator<Item = (u16, &mut u8)> {
         let group = if self.names_others() { MASK } else { GROUP };
         self.0[VERSION.len()..].chunks_mut(ENTRY_BYTES).filter_map(move |entry| match entry[0] {
@@ -48,7 +49,7 @@ impl Acl {
         })
     }
 
-    /// The permission bits that show this list.
+    /// The permission bits that correspond to this ACL.
     pub fn mode(&self) -> u16 {
         self.clone().shown().map(|(shift, permissions)| u16::from(*permissions & 7) << shift).sum()
     }

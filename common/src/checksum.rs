@@ -37,12 +37,10 @@ impl Default for Crc64 {
 }
 
 impl Crc64 {
-    /// Adds the next bytes.
     pub fn add(&mut self, bytes: &[u8]) {
         self.0.update(bytes);
     }
 
-    /// The checksum.
     pub fn value(&self) -> u64 {
         self.0.finalize()
     }

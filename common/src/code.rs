@@ -147,28 +147,27 @@ impl Code {
 /// A refusal: the code, and the object that it is about.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Refusal {
-    /// The reason.
     pub code: Code,
     /// The object: a path, a chunk or a store. At most `TEXT_BYTES_MAX` bytes.
     pub about: String,
 }
 
 impl Refusal {
-    /// A refusal about `about`.
     pub fn new(code: Code, about: impl fmt::Display) -> Refusal {
         let mut about = about.to_string();
         about.truncate(about.floor_char_boundary(crate::limits::TEXT_BYTES_MAX));
         Refusal { code, about }
     }
 
-    /// A file would have names under two quotas, and can count towards only one. This has no code of its own, since
-    /// earlier builds could not decode that.
+    /// The refusal for a hard link that would put a file under two quotas: a file can count towards only one.
+    /// It reuses `QuotaExceeded`, since earlier builds could not decode a new code.
     pub fn of_separate_quotas() -> Refusal {
         let about = "a file cannot have hard links under two separate quotas; copy it instead";
         Refusal::new(Code::QuotaExceeded, about)
     }
 
-    /// Whether the sender has named the cause. These codes have several, and otherwise name an object.
+    /// Whether `about` is a sentence that explains the cause, rather than the name of an object. Only codes
+    /// with several possible causes carry such a sentence.
     fn names_cause(&self) -> bool {
         let is_sentence = self.about.contains(' ') && !self.about.starts_with('/');
         let has_several = matches!(
@@ -181,11 +180,13 @@ impl Refusal {
 
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // It can be a name that somebody else has chosen, which must not add a line or control a terminal.
+        // `about` can be a file name chosen by another user, so escape line breaks and terminal control
+        // codes.
         let escaped = |c: char| if c.is_control() { c.escape_debug().to_string() } else { c.to_string() };
         match self.about.chars().map(escaped).collect::<String>().as_str() {
             "" => write!(f, "{} [{}]", self.code, self.code as u16),
-            // The text of the code would contradict the cause, or follow its remedy.
+            // Omit the code's general text, which could contradict the specific cause or trail after its
+            // advice.
             cause if self.names_cause() => write!(f, "{cause} [{}]", self.code as u16),
             about => write!(f, "{about}: {} [{}]", self.code, self.code as u16),
         }

@@ -1,16 +1,14 @@
-//! Erasure codes. A coded chunk is cut into successive data strips of equal length, and has parity strips as well. Any
-//! strips give the chunk back if they are as many as its data strips.
+//! Erasure codes. A coded chunk is cut into successive data strips of equal length, and has parity strips as well. With k data strips, any k strips suffice to reconstruct the chunk.
 
 use crate::limits::BLOCK_BYTES;
 use bincode::{Decode, Encode};
 use std::fmt;
 use std::str::FromStr;
 
-/// The version of `Feature::Erasure`.
 pub const ERASURE_RULES: u16 = crate::Feature::Erasure.version();
 /// Maximum number of strips of a chunk.
 pub const STRIPS_MAX: usize = 11;
-/// Shorter chunks keep their replicas. In bytes.
+/// Minimum length of a chunk for erasure coding, in bytes. Shorter chunks stay replicated.
 pub const CODED_BYTES_MIN: u64 = 1024 * 1024;
 
 /// The numbers of data strips and parity strips, such as `4+2`.
@@ -22,7 +20,7 @@ impl ErasureCode {
     pub const ALL: [ErasureCode; 4] =
         [ErasureCode(0x22), ErasureCode(0x32), ErasureCode(0x42), ErasureCode(0x83)];
 
-    /// The code with this number. Numbers of replicas are lower than all of them.
+    /// The inverse of `number`. These numbers never collide with replica counts, which are all lower.
     pub fn from_number(number: u8) -> Option<ErasureCode> {
         ErasureCode::ALL.into_iter().find(|code| code.0 == number)
     }
@@ -37,7 +35,7 @@ impl ErasureCode {
         usize::from(self.0 >> 4)
     }
 
-    /// The number of parity strips. So many strips may be lost.
+    /// The number of parity strips, which is also how many strips can be lost without data loss.
     pub fn parity(self) -> usize {
         usize::from(self.0 & 15)
     }
@@ -52,7 +50,7 @@ impl ErasureCode {
         length.div_ceil(self.data() as u32).next_multiple_of(BLOCK_BYTES as u32)
     }
 
-    /// The bytes that all strips of such a chunk take together.
+    /// The total size of all strips of a chunk of `length` bytes.
     pub fn stored_bytes(self, length: u32) -> u64 {
         u64::from(self.strip_bytes(length)) * self.strips() as u64
     }

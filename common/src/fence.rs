@@ -23,7 +23,7 @@ impl WriterIds {
         WriterIds { family, worker: 0 }
     }
 
-    /// The ids to which this one belongs.
+    /// The id range of the worker that uses `id`.
     pub fn of(id: ClientId) -> WriterIds {
         WriterIds { family: family(id), worker: (id.0 >> 32) as u32 }
     }
@@ -38,7 +38,7 @@ impl WriterIds {
         WriterIds { worker: self.worker.saturating_add(1), ..self }
     }
 
-    /// One of the ids.
+    /// The id with this number within the worker's range.
     pub fn id(self, number: u32) -> ClientId {
         ClientId(u128::from(self.family) << 64 | u128::from(self.worker) << 32 | u128::from(number))
     }
@@ -73,16 +73,17 @@ pub fn stops(fence: ClientId, id: ClientId) -> bool {
 pub struct Fence {
     /// Later fences have higher numbers. The first has 1.
     pub number: u64,
-    /// The last id that it stops.
+    /// The highest client id of its family whose writes this fence rejects.
     pub last: ClientId,
 }
 
-/// What a store reports of fences with a heartbeat.
+/// The fencing state that a store reports in its heartbeat.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct EnforcedFences {
     /// The store enforces the fences up to this number.
     pub number: u64,
-    /// Fenced ids with writes that the store has admitted before, and has not committed yet, each with the chunk.
+    /// Writes that the store admitted before their client was fenced and has not committed yet: client and
+    /// chunk.
     pub uncommitted: Vec<(ClientId, ChunkHandle)>,
 }
 
@@ -102,7 +103,7 @@ pub struct Fences {
 }
 
 impl Fences {
-    /// Adds a fence under the next number, unless there is one that stops as much.
+    /// Adds a fence under the next number, unless an existing fence already covers `last`.
     pub fn add(&mut self, last: ClientId) {
         if self.stopping(last).is_none() {
             self.restore(Fence { number: self.latest + 1, last });
@@ -128,7 +129,7 @@ impl Fences {
         if is_of_holder(fence.last) { &mut self.of_holders } else { &mut self.of_workers }
     }
 
-    /// The fence that stops an id.
+    /// The fence that rejects writes from `id`, if any.
     pub fn stopping(&self, id: ClientId) -> Option<Fence> {
         self.by_family.get(&family(id)).copied().filter(|fence| stops(fence.last, id))
     }

@@ -36,7 +36,6 @@ impl Serial {
     /// years.
     pub const MAX: Serial = Serial(1 << 62);
 
-    /// The next sequence number.
     pub fn next(self) -> Serial {
         Serial(self.0 + 1)
     }
@@ -57,9 +56,9 @@ impl SessionId {
 }
 
 impl FileId {
-    /// The root directory.
     pub const ROOT: FileId = FileId(1);
-    /// The bits above these contain the number of the snapshot in which the file is seen, or 0.
+    /// Width of the inode number. The higher bits hold the number of the snapshot in which the file is seen,
+    /// or 0.
     const BITS: u32 = 40;
     /// The highest number that a snapshot can have.
     pub const SNAPSHOT_MAX: u64 = u64::MAX >> Self::BITS;
@@ -100,10 +99,9 @@ impl ChunkHandle {
     /// A range of a file that reads as zeros and has no chunk.
     pub const HOLE: ChunkHandle = ChunkHandle(0);
     const COUNTER_BITS: u32 = 48;
-    /// The bits above these contain the position of a strip plus one, or 0.
+    /// Width of a chunk's handle. The higher bits hold the position of a strip plus one, or 0.
     const CHUNK_BITS: u32 = 59;
 
-    /// The handle with this cell and counter.
     pub fn new(cell: u16, counter: u64) -> Self {
         assert!(counter < 1 << Self::COUNTER_BITS, "chunk counter exhausted");
         ChunkHandle((cell as u64) << Self::COUNTER_BITS | counter)
@@ -129,7 +127,6 @@ impl ChunkHandle {
         ((self.0 >> Self::CHUNK_BITS) as usize).checked_sub(1)
     }
 
-    /// Whether this is the handle of a strip.
     pub fn is_strip(self) -> bool {
         self.position().is_some()
     }
@@ -167,7 +164,6 @@ impl Epoch {
         (self.0 >> Self::NUMBER_BITS) as u16
     }
 
-    /// The next epoch.
     pub fn next(self) -> Self {
         assert!(self.number() < (1 << Self::NUMBER_BITS) - 1, "epochs exhausted");
         Epoch(self.0 + 1)
@@ -198,10 +194,9 @@ impl fmt::Display for ClientId {
     }
 }
 
-/// A request that changes something. A client keeps the number when it repeats the request.
+/// Identifies a mutating request, for deduplication. Retries use the same id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct RequestId {
-    /// The client that sent the request.
     pub client: ClientId,
     /// Increases by one with each new request of the client; starts at 1.
     pub seq: u64,

@@ -15,7 +15,7 @@ pub const PIECE_BYTES_MAX: usize = 256 * 1024;
 pub const PIECES_MAX: usize = 16;
 /// Maximum size of a write, in bytes.
 pub const WRITE_BYTES_MAX: usize = PIECE_BYTES_MAX * 4;
-/// Maximum range of a chunk whose location a store tells a client on the same host in one response, in bytes.
+/// Maximum length of the range in one `ClientChunk::Locate` (direct reads on the same host), in bytes.
 pub const LOCATED_BYTES_MAX: u32 = 4 * 1024 * 1024;
 /// A write of at most this many bytes is sent inside the `Write` message. Larger ones are sent to the
 /// replicas first.
@@ -53,7 +53,7 @@ pub const REPLICATION_MAX: u8 = 5;
 pub const MIN_REPLICAS: usize = 2;
 /// Maximum number of entries in one page of a listing.
 pub const LIST_PAGE_MAX: u32 = 4096;
-/// Approximate size of such a page, in bytes: no further entry is added to a page that is larger.
+/// Soft limit on the size of a listing page, in bytes: a page that exceeds it gets no further entry.
 pub const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Maximum number of chunks in one page of a file's layout.
 pub const LAYOUT_PAGE_MAX: u32 = 1024;
@@ -62,18 +62,19 @@ pub const TEXT_BYTES_MAX: usize = 1024;
 
 /// Maximum number of changes that a client has in flight at the masters.
 pub const CLIENT_WINDOW: u64 = 256;
-/// The same while it returns delegated directories: other clients, and its own changes, may wait for that.
+/// Replaces `CLIENT_WINDOW` while a client returns directory delegations. It is larger because other clients,
+/// and the client's own changes, may be waiting for the return.
 pub const CLIENT_RETURN_WINDOW: u64 = 500;
-/// Maximum number of answers that the masters remember for a client.
+/// Maximum number of replies that the masters cache per client to deduplicate retries.
 pub const CLIENT_ANSWERS_MAX: u64 = 512;
 /// How long the masters remember a client after its last change, in milliseconds.
 pub const CLIENT_ANSWERS_MS: u64 = 3_600_000;
-/// How long a client repeats a change of metadata, in milliseconds. Later, the masters may have forgotten
-/// that they have carried it out, and would do it again.
+/// How long a client retries a metadata change, in milliseconds. Later, the masters may have evicted the
+/// cached reply and would apply the change twice.
 pub const CHANGE_RETRY_MS: u64 = 3_000_000;
 /// Maximum number of writes that a client has in flight to one chunk.
 pub const CHUNK_CLIENT_WINDOW: u64 = 64;
-/// Maximum number of answers that a chunk remembers for one client.
+/// Maximum number of replies that a chunk caches per client to deduplicate retries.
 pub const CHUNK_ANSWERS_MAX: usize = 256;
 /// Maximum number of uncommitted writes of a chunk; its primary refuses more with `Busy`.
 pub const CHUNK_WINDOW: usize = 128;
@@ -85,15 +86,15 @@ pub const COMMIT_LOGGED_EVERY: u64 = 1024;
 pub const TAIL_MAX: usize = COMMIT_LOGGED_EVERY as usize + 4 * CHUNK_WINDOW;
 /// Maximum number of requests that wait for a chunk's configuration or takeover.
 pub const CHUNK_WAITING_MAX: usize = 256;
-/// Number of clients that a chunk remembers without a time limit: those that wrote last.
+/// A chunk keeps the cached replies of this many most recent writers without a time limit.
 pub const CHUNK_CLIENTS_MAX: usize = 64;
-/// How long a chunk remembers the other clients after their last write, at least, in milliseconds.
+/// Minimum time for which a chunk keeps a client's cached replies after its last write, in milliseconds.
 pub const CHUNK_ANSWERS_MS: u64 = 300_000;
-/// How long a client repeats a write, in milliseconds. Later, the chunk may have forgotten that it has
-/// carried out the write, and would do it again.
+/// How long a client retries a write, in milliseconds. Later, the chunk may have evicted the cached reply and
+/// would apply the write twice.
 pub const CLIENT_RETRY_MS: u64 = 240_000;
-/// Maximum number of answers that a chunk remembers in all. It refuses writes that would need one more, and
-/// appends go to the next chunk.
+/// Maximum number of cached replies of a chunk, over all clients. At the limit the chunk refuses writes that
+/// need another entry, and appends go to the next chunk.
 pub const CHUNK_ANSWERS_KEPT: usize = 6144;
 
 /// Maximum size of the staged fragments of a store, whose `Write` has not come yet, in bytes.
@@ -106,7 +107,7 @@ pub const CONN_ANSWERS_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Maximum size of the answers that all clients of a store have not read yet, in bytes. Above it, further
 /// reads wait until clients have read some.
 pub const ANSWERS_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Longest such wait, in milliseconds.
+/// Longest time for which a read waits because of `ANSWERS_BYTES_MAX`, in milliseconds.
 pub const ANSWERS_WAIT_MS: u64 = 500;
 /// Maximum size of the queue of a connection, in bytes. A master or store closes a connection that exceeds it.
 pub const CONN_QUEUE_BYTES_MAX: usize = 128 * 1024 * 1024;
@@ -136,8 +137,8 @@ pub const DISK_RESERVE_BYTES: u64 = 256 * 1024 * 1024;
 
 /// Interval between the heartbeats of a chunkserver to the masters, in milliseconds.
 pub const HEARTBEAT_MS: u64 = 250;
-/// The same while chunks are copied to it, in milliseconds. Small chunks take less time than that, and the
-/// response to a heartbeat names the next ones.
+/// Heartbeat interval while chunks are being copied to the chunkserver, in milliseconds. Heartbeat replies
+/// assign the next copies, and a small chunk takes less than `HEARTBEAT_MS`.
 pub const HEARTBEAT_COPYING_MS: u64 = 40;
 /// Length of a store's lease ("session"), in milliseconds.
 pub const SESSION_MS: u64 = 2100;
@@ -146,9 +147,9 @@ pub const DRIFT_PERCENT: u64 = 5;
 /// Allowance for the time that the leading master needs to confirm that it still leads, before it renews a
 /// lease, in milliseconds.
 pub const RENEWAL_BATCH_MS: u64 = 100;
-/// A store creates a chunk that was named longer ago than this only after asking the masters, and not because
-/// a client or another store refers to it. So it can forget the tombstones of deleted chunks after this time.
-/// In milliseconds.
+/// If a chunk's handle was allocated longer ago than this, a store checks with the masters before it creates
+/// the chunk for a client or peer. Tombstones of deleted chunks can therefore expire after this time. In
+/// milliseconds.
 pub const HORIZON_MS: u64 = 600_000;
 /// How long the masters remember which files clients have changed, in milliseconds. It must be longer than
 /// kernels cache names and attributes for a mount.
@@ -167,8 +168,8 @@ pub const MASTER_SILENT_MS: u64 = 3 * RAFT_HEARTBEAT_MS;
 pub const ELECTION_MS_MIN: u64 = 300;
 /// Longest election timeout, and length of the Raft leader's lease, in milliseconds.
 pub const ELECTION_MS_MAX: u64 = 450;
-/// Longest time for which a mount answers from its cache of names without hearing from the leading master, in
-/// milliseconds. Others wait this long for a mount that does not answer.
+/// Length of the lease on a mount's metadata cache, in milliseconds. Changes by other clients wait at most
+/// this long for an unresponsive mount.
 pub const CACHE_MS: u64 = 400;
 /// Allowance for a round of votes, in milliseconds.
 pub const VOTE_MS: u64 = 300;
@@ -176,8 +177,8 @@ pub const VOTE_MS: u64 = 300;
 pub const FIRST_COMMIT_MS: u64 = 300;
 /// A primary reports a secondary that has not answered for this time, in milliseconds.
 pub const APPLY_TIMEOUT_MS: u64 = 500;
-/// The same if the secondary still acknowledges writes of other chunks, in milliseconds. Then it is only
-/// busy, and a replacement would get the same load.
+/// Replaces `APPLY_TIMEOUT_MS` if the secondary still acknowledges writes to other chunks: it is only busy,
+/// and a replacement would get the same load.
 pub const BUSY_TIMEOUT_MS: u64 = 2000;
 /// How long a store may be down before its chunks get other replicas, in milliseconds.
 pub const DEAD_MS: u64 = 20_000;
@@ -198,8 +199,7 @@ pub const WRITE_PAUSE_MS: u64 = 500;
 pub const SCRUB_PERIOD_S: u64 = 14 * 24 * 3600;
 /// A store reports a disk operation that takes longer than this to the masters, in milliseconds.
 pub const DISK_LATE_MS: u64 = 100;
-/// A store takes itself out of service when a disk operation takes longer than this, unless the disks of too
-/// many others are slow as well. In milliseconds.
+/// A store takes itself out of service when a disk operation takes longer than this, unless the disks of too many other stores are slow as well. In milliseconds.
 pub const SELF_FENCE_MS: u64 = 300;
 /// A disk operation that takes longer than this counts as hung, in milliseconds.
 pub const DISK_HUNG_MS: u64 = 1000;
@@ -209,22 +209,21 @@ pub const HANDOVER_MS: u64 = 300;
 pub const CLIENT_DEADLINE_MS: u64 = 30_000;
 /// Default time that deleted files stay in the trash, in milliseconds.
 pub const TRASH_MS: u64 = 24 * 3600 * 1000;
-/// How long a file without a name is kept after a client that has it open has last extended its life, in
-/// milliseconds.
+/// How long an orphan (an open file without a name) is kept after a client last renewed it, in milliseconds.
 pub const ORPHAN_MS: u64 = 600 * 1000;
-/// The same if no client has ever extended it, in milliseconds.
+/// How long an orphan is kept if no client has ever renewed it, in milliseconds.
 pub const ORPHAN_UNEXTENDED_MS: u64 = 60 * 1000;
-/// The same while a writer waits for space, and the least time in the trash, in milliseconds. Mounts extend the life of their open
-/// files four times in this period, and those of earlier builds every 15 s.
+/// Replaces `ORPHAN_UNEXTENDED_MS` while a writer waits for space, and is also the minimum time in the trash.
+/// Mounts renew their open files four times in this period; mounts of earlier builds do so every 15 s.
 pub const ORPHAN_UNEXTENDED_FULL_MS: u64 = 20 * 1000;
 /// A client loses its lock delegations when the masters have not heard from it for this time, in
 /// milliseconds. The client itself counts `DRIFT_PERCENT` less.
 pub const LOCK_LEASE_MS: u64 = 15_000;
-/// How long a master keeps a request about locks open before it answers that nothing has changed, in
+/// Timeout of a long poll about locks, after which the master replies that nothing has changed, in
 /// milliseconds.
 pub const LOCK_WAIT_MS: u64 = 500;
-/// How long a client may keep a delegated directory that another client needs, in milliseconds. Before it can
-/// return it, stores have to take the bytes of new files, which can take as long as their restart.
+/// How long a client may take to return a recalled directory delegation, in milliseconds. The client must
+/// first flush its new files, which may have to wait for a store to restart.
 pub const DELEGATION_RETURN_MS: u64 = 600_000;
 /// Maximum number of clients with lock delegations.
 pub const HOLDERS_MAX: usize = 65_536;
@@ -232,9 +231,10 @@ pub const HOLDERS_MAX: usize = 65_536;
 pub const HOLDER_CLAIMS_MAX: u32 = 65_536;
 /// Maximum number of ranges that are delegated to one client in one file.
 pub const CLAIM_RANGES_MAX: usize = 1024;
-/// Number of fences of holders that masters and stores keep, and of fences of workers. A further one replaces the oldest.
+/// Masters and stores keep this many fences of lock holders, and as many fences of workers. The oldest is
+/// evicted first.
 pub const FENCES_MAX: usize = 8192;
-/// Maximum number of instructions in one response to a heartbeat.
+/// Maximum number of replica removals in one response to a heartbeat.
 pub const REMOVALS_MAX: usize = 1024;
 /// Maximum number of chunks in one message of a store to masters that are being recovered.
 pub const REPORTED_CHUNKS_MAX: usize = 512;
@@ -264,11 +264,11 @@ const _: () = assert!(CHUNK_BYTES_MAX.is_multiple_of(WRITE_BYTES_MAX as u64));
 const _: () = assert!(WRITE_BYTES_MAX as u64 <= CHUNK_BYTES_MAX);
 const _: () = assert!(LOG_BATCH_BYTES_MAX > 4 * INLINE_BYTES_MAX);
 const _: () = assert!(LOG_SEGMENT_BYTES > 4 * LOG_BATCH_BYTES_MAX as u64);
-// The masters remember the answers to all requests that a client can have in flight.
+// The masters cache the replies to all requests that a client can have in flight.
 const _: () = assert!(CLIENT_WINDOW < CLIENT_RETURN_WINDOW && CLIENT_RETURN_WINDOW < CLIENT_ANSWERS_MAX);
 const _: () = assert!((CHUNK_CLIENT_WINDOW as usize) < CHUNK_ANSWERS_MAX);
-// A client stops repeating a request before chunks or masters forget it. The margin covers the last message's
-// way through the network and clocks that run at different rates.
+// A client stops retrying before chunks or masters evict the cached reply. The margin covers network delay
+// and clock drift.
 const _: () = assert!(CLIENT_DEADLINE_MS < CLIENT_RETRY_MS && CLIENT_RETRY_MS <= CHUNK_ANSWERS_MS / 5 * 4);
 const _: () = assert!(CLIENT_DEADLINE_MS < CHANGE_RETRY_MS && CHANGE_RETRY_MS <= CLIENT_ANSWERS_MS / 6 * 5);
 // Data stays available while the masters elect a new leader: the rest of a lease that the old leader did not

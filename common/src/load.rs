@@ -16,7 +16,7 @@ pub struct Load {
     pub written_bytes: f64,
     /// Bytes per second that were copied for new replicas.
     pub copied_bytes: f64,
-    /// Requests within the period by their duration: the buckets of `TIME_BOUNDS_US`.
+    /// Latency histogram of the period's requests, with the buckets of `TIME_BOUNDS_US`.
     pub durations: [u64; BUCKETS],
     /// Age of the oldest disk operation at the end of the period, in milliseconds.
     pub disk_oldest_ms: u64,
@@ -52,7 +52,8 @@ impl Load {
         Some((*age, Load::between(earlier, later, earlier_age.saturating_sub(*age))?))
     }
 
-    /// The load of some stores together, each with the mean of all its reports. `None` if none has reported twice.
+    /// The total load of these stores, each averaged over all its reports. `None` if no store has reported
+    /// twice.
     pub fn of_all(histories: &[StoreHistory]) -> Option<Load> {
         let of_store = |history: &StoreHistory| {
             let pairs = history.samples.windows(2);
@@ -65,7 +66,7 @@ impl Load {
         histories.iter().filter_map(of_store).reduce(|sum, load| sum.plus(&load))
     }
 
-    /// What is done in a minute with this load.
+    /// Converts the rates per second into totals for one minute.
     pub fn in_a_minute(&self) -> Minute {
         let [reads, writes, read_bytes, written_bytes] =
             [self.reads, self.writes, self.read_bytes, self.written_bytes]
@@ -97,7 +98,7 @@ impl Load {
         (all > 0).then(|| TIME_BOUNDS_US.get(bucket).copied().unwrap_or(u64::MAX))
     }
 
-    /// The mean of so many loads, of which this is the sum. Counts of requests remain those of the whole period.
+    /// Divides the rates by `loads`, to turn a sum of loads into their mean. The histogram is not divided.
     pub fn mean(&self, loads: u32) -> Load {
         let mean = |sum: f64| sum / f64::from(loads.max(1));
         Load {
@@ -110,7 +111,7 @@ impl Load {
         }
     }
 
-    /// The load of both together.
+    /// Adds rates and histograms, and takes the maximum of `disk_oldest_ms`.
     pub fn plus(&self, other: &Load) -> Load {
         let mut durations = self.durations;
         durations.iter_mut().zip(other.durations).for_each(|(sum, count)| *sum = sum.saturating_add(count));

@@ -7,7 +7,6 @@ use bincode::{Decode, Encode};
 /// A file and the kind of its locks. Locks of `flock` and of `fcntl` are independent of each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct Lockable {
-    /// The file.
     pub file: FileId,
     /// Whether these are locks of `flock`, which always cover the whole file.
     pub flock: bool,
@@ -28,7 +27,6 @@ impl LockRange {
     /// An exclusive lock of the whole file.
     pub const ALL: LockRange = LockRange { first: 0, last: u64::MAX, exclusive: true };
 
-    /// Whether the two ranges have a byte in common.
     pub fn overlaps(&self, other: &LockRange) -> bool {
         self.first <= other.last && other.first <= self.last
     }
@@ -55,12 +53,10 @@ impl LockRanges {
         self.0.iter()
     }
 
-    /// The number of ranges.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether nothing is locked.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -75,7 +71,7 @@ impl LockRanges {
         self.0.iter().all(|s| s.first <= s.last) && self.0.windows(2).all(|w| follows(&w[0], &w[1]))
     }
 
-    /// Locks a range, and replaces what was locked of it.
+    /// Locks a range, replacing any existing locks within it.
     pub fn lock(&mut self, range: LockRange) {
         self.unlock(range.first, range.last);
         let at = self.0.partition_point(|s| s.first < range.first);
@@ -83,7 +79,6 @@ impl LockRanges {
         self.merge();
     }
 
-    /// Unlocks a range.
     pub fn unlock(&mut self, first: u64, last: u64) {
         let mut left = Vec::with_capacity(self.0.len() + 1);
         for range in &self.0 {

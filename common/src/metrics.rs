@@ -23,7 +23,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Its name in the text format.
+    /// The type's name in Prometheus's text format.
     pub fn name(self) -> &'static str {
         match self {
             Kind::Gauge => "gauge",
@@ -33,21 +33,18 @@ impl Kind {
     }
 }
 
-/// A metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Metric {
-    /// Its whole name.
     pub name: &'static str,
-    /// Its type.
     pub kind: Kind,
-    /// The names of its labels.
+    /// Label names, in the order in which `Page::add` takes their values.
     pub labels: &'static [&'static str],
-    /// One sentence that explains it.
+    /// One sentence for the `# HELP` line.
     pub help: &'static str,
 }
 
 impl Metric {
-    /// Whether this is a histogram of times. Others count things.
+    /// Whether a histogram measures durations rather than counts.
     fn is_of_time(&self) -> bool {
         self.name.ends_with("_seconds")
     }
@@ -155,12 +152,12 @@ metrics! {
 
 /// Number of buckets of a histogram. The last one has no upper bound.
 pub const BUCKETS: usize = 16;
-/// Upper bounds of the other buckets for times, in microseconds: 0.1 ms to 10 s.
+/// Upper bounds of the buckets of a latency histogram, in microseconds: 0.1 ms to 10 s.
 pub const TIME_BOUNDS_US: [u64; BUCKETS - 1] = [
     100, 200, 500, 1_000, 2_000, 5_000, 10_000, 20_000, 50_000, 100_000, 200_000, 500_000, 1_000_000,
     3_000_000, 10_000_000,
 ];
-/// The same for numbers of things.
+/// Upper bounds of the buckets of a histogram of counts, such as batch sizes.
 pub const SIZE_BOUNDS: [u64; BUCKETS - 1] =
     [1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1024, 2048, 4096, 8192, 16384];
 
@@ -169,12 +166,12 @@ pub fn time_bucket(us: u64) -> usize {
     TIME_BOUNDS_US.partition_point(|bound| *bound < us)
 }
 
-/// The bucket of a number of things.
+/// The bucket of a count, according to `SIZE_BOUNDS`.
 pub fn size_bucket(n: u64) -> usize {
     SIZE_BOUNDS.partition_point(|bound| *bound < n)
 }
 
-/// Observations by their size. It is a plain array, for the thread that observes.
+/// A histogram for use by a single thread. See also `SharedHistogram`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Histogram {
     /// Observations in each bucket.
@@ -190,7 +187,7 @@ impl Histogram {
         self.sum += us;
     }
 
-    /// Adds a number of things.
+    /// Records a count, such as a batch size.
     pub fn add_size(&mut self, n: u64) {
         self.counts[size_bucket(n)] += 1;
         self.sum += n;
@@ -202,7 +199,7 @@ impl Histogram {
     }
 }
 
-/// A histogram to which several threads add, and which others read without making them wait.
+/// A lock-free histogram that several threads can update and read.
 #[derive(Debug, Default)]
 pub struct SharedHistogram {
     counts: [AtomicU64; BUCKETS],
@@ -215,7 +212,7 @@ impl SharedHistogram {
         self.add(time_bucket(us), us);
     }
 
-    /// Adds a number of things.
+    /// Records a count, such as a batch size.
     pub fn add_size(&self, n: u64) {
         self.add(size_bucket(n), n);
     }
@@ -225,7 +222,8 @@ impl SharedHistogram {
         self.sum.fetch_add(n, Ordering::Relaxed);
     }
 
-    /// The observations so far. The sum may include one that the counts lack, or the reverse.
+    /// A copy of the current values. It is not atomic: a concurrent observation may be in only the sum or the
+    /// counts.
     pub fn get(&self) -> Histogram {
         let get = |n: &AtomicU64| n.load(Ordering::Relaxed);
         Histogram { counts: self.counts.each_ref().map(get), sum: get(&self.sum) }
@@ -253,7 +251,6 @@ impl Default for Refusals {
 }
 
 impl Refusals {
-    /// Counts a refusal.
     pub fn add(&mut self, code: Code) {
         self.0[code as usize] += 1;
     }
@@ -267,7 +264,8 @@ impl Refusals {
 /// The metrics that a process exports at one moment.
 #[derive(Clone, Debug, Default)]
 pub struct Page {
-    /// The lines of each metric. The format wants them together, also if several stores have written them.
+    /// Output lines by metric name. The format requires a metric's lines to be adjacent, even if they come
+    /// from several stores.
     lines: BTreeMap<&'static str, String>,
 }
 
@@ -277,7 +275,6 @@ impl Page {
         self.line(metric, "", (labels, None), value);
     }
 
-    /// Adds a histogram.
     pub fn add_histogram(&mut self, metric: &Metric, labels: &[&str], histogram: &Histogram) {
         let is_of_time = metric.is_of_time();
         let bounds = if is_of_time { &TIME_BOUNDS_US } else { &SIZE_BOUNDS };
@@ -324,7 +321,7 @@ impl Page {
     }
 }
 
-/// The value of a label as the text format wants it.
+/// Escapes a label value for the text format.
 fn escaped(value: &str) -> String {
     value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }
@@ -341,7 +338,7 @@ mod tests {
             assert!(name.starts_with("cairn_") || name.starts_with("process_"), "{name}");
             assert_eq!(name.ends_with("_total"), *kind == Kind::Counter, "{name}");
             assert!(!labels.contains(&"le"), "{name}");
-            // Such a text needs no escapes.
+            // `Page::text` does not escape help texts.
             assert!(help.ends_with('.') && !help.contains(['\\', '\n']), "{name}");
         }
     }

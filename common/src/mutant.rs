@@ -14,22 +14,22 @@ macro_rules! mutants {
         }
 
         impl Mutant {
-            /// All faults.
             pub const ALL: &[Mutant] = &[$(Mutant::$name,)*];
         }
     };
 }
 
 mutants! {
-    /// The balance moves a replica or strip into a rack that has enough of its chunk.
+    /// The balancer moves a replica or strip into a rack that already has its full share of the chunk.
     BalanceCrowds,
     /// A replica cannot move to another disk of its server.
     NoMoveWithinServer,
-    /// Replicas and strips stay outside their label.
+    /// Replicas and strips are not moved off stores that lack their placement label.
     LabelForgotten,
     /// The planner forgets a move as soon as it has ended, although the stores have not reported it yet.
     TrafficForgotten,
-    /// Strips are replaced by fewer replicas than they are worth, although no writer waits.
+    /// A coded chunk is converted back to too few replicas to keep its fault tolerance, although no writer
+    /// waits.
     DecodedThin,
     /// The trash of a quota has no limit, so one tenant can fill the cluster with it.
     TrashUnlimited,
@@ -53,10 +53,10 @@ mutants! {
     ConfirmOnce,
     /// A chunk from an earlier lease of a store needs no confirmation if its first write arrives late (I5).
     YoungForEver,
-    /// A repeated request is carried out again (I7).
+    /// A retried request is applied twice (I7).
     NoAnswers,
-    /// With more than 64 clients, a chunk forgets the one that has been idle longest, even if that was not
-    /// long (I7).
+    /// With more than 64 clients, a chunk evicts the cached replies of the longest-idle client before they
+    /// expire (I7).
     ForgetClients,
     /// A repeated request is admitted although the first one is still in progress (I7).
     NoDedupInTail,
@@ -89,9 +89,9 @@ mutants! {
     CopyStays,
     /// A read that fails is not repeated.
     ReadOnce,
-    /// A checkpoint of changes omits a chunk that has changed (I10).
+    /// An incremental checkpoint omits a chunk that has changed (I10).
     ChangeForgotten,
-    /// A checkpoint of changes omits that a chunk was removed (I10).
+    /// An incremental checkpoint omits that a chunk was removed (I10).
     GoneForgotten,
     /// A checkpoint contains chunks as they are when it writes them, not as they were when it began (I10).
     CutMoves,
@@ -103,7 +103,7 @@ mutants! {
     SurvivorWithoutTail,
     /// A copy that was found corrupt becomes the start of a new one (I4).
     CorruptBase,
-    /// A joining replica does not copy the remembered answers (I7).
+    /// A joining replica does not copy the reply cache (I7).
     NoAnswersCopied,
     /// A round of a copy asks for changes since the end of the previous round, not since its beginning (I4).
     SinceRoundEnd,
@@ -166,68 +166,72 @@ mutants! {
     AttrNotConcerned,
     /// A mount sends the name of a closed file before its bytes.
     NameBeforeBytes,
-    /// A mount has a new file sealed while a program still has a handle through which it can write.
+    /// A mount seals a new file while a program still has it open for writing.
     SealedUnderWriter,
-    /// A mount delays a hard link into another directory, although that one can be recalled alone.
+    /// A mount defers a hard link into another directory, although that directory's delegation can be
+    /// recalled separately.
     LinkedElsewhere,
     /// A mount sends the name of a closed file without its bytes, because a later change removes the file.
     RemovedNameAlone,
     /// The masters carry out a repeated batch again.
     BatchTwice,
-    /// A mount requests a directory again that it has removed, before the masters know that.
+    /// A mount requests the delegation of a directory that it has removed, before it has flushed the removal.
     RemovedRequested,
     /// The masters remove a directory although the client that asks may have delayed changes in it.
     OwnRemoved,
-    /// A mount counts its delegations from the receipt of the masters' answer, not from when it asked.
+    /// A mount measures its delegation lease from the masters' reply instead of from its request.
     LeaseByReceipt,
-    /// A mount takes it for a refusal if stores do not answer for minutes.
+    /// A mount treats a timeout as a refusal when stores are unreachable for minutes.
     SilenceIsRefusal,
     /// A client repeats a change of metadata after the masters may have forgotten it.
     ChangeRepeated,
-    /// A change of names is written to the log before other mounts have dropped the names.
+    /// A namespace change is logged before other mounts have invalidated the affected names.
     DropAfterApply,
-    /// A mount confirms a drop before its kernel has carried it out.
+    /// A mount acknowledges an invalidation before its kernel has carried it out.
     ConfirmBeforeKernel,
-    /// A mount lists a directory from its cache without the names that it has had to drop.
+    /// A mount lists a directory from its cache, omitting the entries that were invalidated.
     ListedWithoutDropped,
     /// A mount uses data that it has read ahead, although the file has changed since.
     ReadAheadUnchecked,
-    /// A mount may cache what another client is changing.
+    /// The masters allow a mount to cache an entry that another client is changing.
     GrantWhileChanging,
-    /// A mount counts the lease of its cache from the receipt of the masters' answer, not from when it asked.
+    /// A mount measures its cache lease from the masters' reply instead of from its request.
     CacheByReceipt,
-    /// A mount caches an answer although it had to drop something there after it had asked.
+    /// A mount caches a reply although an invalidation arrived while the request was in flight.
     LateAnswerKept,
-    /// A mount caches what the log entry of its own change has returned, instead of what was there afterwards.
+    /// After its own change, a mount caches the result of the log entry instead of the state read after
+    /// applying it.
     OwnAnswerOfEntry,
-    /// The masters do not tell a mount of a change while it has not carried out an earlier drop.
+    /// The masters omit an invalidation while an earlier one is still pending at the mount.
     DropOnce,
-    /// The masters extend the lease of a cache while others wait for it.
+    /// The masters renew a mount's cache lease while other clients are waiting for that mount.
     StuckRenewed,
-    /// A mount that no program uses does not listen until its lease is over.
+    /// An idle mount stops polling for invalidations before its lease has expired.
     DeafWhenIdle,
     /// The kernel may use a name for a second, however soon the lease of the mount ends.
     KernelOutlives,
-    /// A master offers leadership while mounts have leases.
+    /// The leader offers to transfer leadership while mounts still have cache leases.
     OfferWithCaches,
-    /// A mount takes its cache over into a new lease without learning what others have changed since the last one.
+    /// A mount keeps its cache under a new lease without invalidating the entries that changed between the
+    /// leases.
     KeptUnchecked,
-    /// Two changes of one name are written to the log together, although the first one can give the name to an inode that
-    /// nobody was asked to drop.
+    /// Two changes of one name are logged together, although the first can point the name to an inode for
+    /// which no invalidation was sent.
     SameNameTogether,
-    /// The kernel gets a length although a later one is known.
+    /// The mount gives the kernel a stale file length although it knows a newer one.
     OlderLengthTold,
-    /// The kernel gets a greater length of an open file before it has dropped its last page.
+    /// The kernel gets a greater length of an open file before it has invalidated its last page.
     LengthBeforeDrop,
-    /// A write past the kernel's pages is answered before the kernel has dropped its last page.
+    /// A write past the kernel's pages is answered before the kernel has invalidated its last page.
     WriteBeforeDrop,
     /// A buffered write is answered although a read may have filled its page with the old bytes again.
     ReadOvertakesWrite,
     /// A program opens a changed file, and the kernel keeps its pages.
     OldPagesKept,
-    /// A program opens a file that has grown, and the kernel gets the length only in answers.
+    /// A program opens a file that has grown, and the mount passes the new length only in replies, without
+    /// storing the last byte in the page cache.
     EndNotStored,
-    /// The last byte of a file is stored in the kernel although a program can have changed it there.
+    /// The mount stores a file's last byte in the page cache although a program may have modified that page.
     StoreOverWrite,
     /// The chunks of an upload's parts become one file although a snapshot holds the parts (I9).
     NeededPartsMoved,
@@ -235,9 +239,10 @@ mutants! {
     RecodedWithWrite,
     /// A primary resumes writes after it has asked for the switch to strips, without waiting for the answer (I12).
     RecodedGoesOn,
-    /// Any refusal of the switch ends the pause, also one after which the masters can still carry it out (I12).
+    /// The primary resumes writes after any refusal of the switch to strips, even if the switch can still be
+    /// committed (I12).
     RefusalNotFinal,
-    /// Strips do not get the remembered answers of their chunk (I7).
+    /// Strips do not get the reply cache of their chunk (I7).
     AnswersDropped,
     /// The masters describe a coded chunk to its stores like one with replicas (I12).
     CodedMadeEmpty,

@@ -6,7 +6,7 @@ use crate::wire::health::{PROBLEM_ITEMS_MAX, Problem, Severity};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The code of the problem.
+/// The value of `Problem::code` when there is no leader.
 pub const CODE: &str = "NO_MAJORITY";
 
 /// The answer of the master with the latest state.
@@ -21,8 +21,8 @@ pub fn has_majority(answers: &BTreeMap<u64, Status>) -> bool {
     voters().filter(|(id, ..)| answers.contains_key(id)).count() > voters().count() / 2
 }
 
-/// The problem. `answers` are those of masters by id, `configured` are their addresses if none answers, and `waited` is for
-/// how long there has been no leader.
+/// Builds the health problem. `answers` has each responding master's status by id, `configured` the addresses
+/// to list if none responds, and `waited` the time without a leader.
 pub fn problem(answers: &BTreeMap<u64, Status>, configured: &[String], waited: Duration) -> Problem {
     let voters = |status: &Status| -> Vec<(u64, String)> {
         let voters = status.masters.iter().filter(|(_, _, votes)| *votes);

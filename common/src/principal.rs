@@ -14,8 +14,8 @@ impl fmt::Display for PublicKey {
     }
 }
 
-/// A private key, or the secret of a token. Log entries and requests are printed with `Debug`, so that does not
-/// show it.
+/// A private key, or the secret of a token. `Debug` hides the bytes, because log entries and requests get
+/// printed.
 #[derive(Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Secret(pub Vec<u8>);
 
@@ -30,7 +30,6 @@ impl fmt::Debug for Secret {
 pub enum Principal {
     /// A master, by its number in the Raft group.
     Master(u64),
-    /// A chunkserver.
     Server(ServerId),
     /// A client: a mount, the `cairn` command, or another program that uses the client library.
     Client(ClientNumber),
@@ -90,7 +89,7 @@ pub enum PeerIdentity {
     Member {
         /// The name in the certificate.
         who: Principal,
-        /// Its public key. The masters compare it with the one that they know for this member.
+        /// The certificate's public key. The masters compare it with the key on record for this member.
         key: PublicKey,
     },
 }

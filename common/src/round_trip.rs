@@ -1,5 +1,5 @@
-//! How far a server is from a client, and the time limits that follow from that. Each limit has a floor, which suits a
-//! local network. It grows with the distance, but not with the time that a busy or paused server takes.
+//! Round-trip time estimates, and the timeouts derived from them. Each timeout has a floor that suits a local
+//! network. It grows with network latency, but not with the response time of a busy or paused server.
 
 use std::time::Duration;
 
@@ -8,16 +8,19 @@ const REPLY_TRIPS: u32 = 5;
 /// Round trips for a request that carries data, or waits behind data. TCP begins with ten packets and doubles them with
 /// each round trip, so a few MiB take nine.
 const TRANSFER_TRIPS: u32 = 12;
-/// The longest round trip that counts. After this time, Linux repeats the first packet of a connection, so a longer
-/// handshake says nothing about the distance.
+/// Cap on measured round trips. Linux retransmits a SYN after this time, so a longer handshake says nothing
+/// about latency.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 
-/// What a client has measured of the way to one server. By default that is nothing, and all limits are at their floors.
+/// A client's estimate of the round-trip time to one server. The default has no samples, so all timeouts are
+/// at their floors.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RoundTrip {
-    /// The last TCP handshake. The server's kernel answers it, so it shows a way that has become longer, and no load.
+    /// Duration of the last TCP handshake. The server's kernel completes it, so it reflects route changes but
+    /// not server load.
     handshake: Duration,
-    /// The quickest answer of the server itself. Only this shows the way behind a relay, such as a tunnel of ssh.
+    /// The fastest reply from the server process. Unlike the handshake, it includes the path behind a proxy
+    /// such as an ssh tunnel.
     quickest: Option<Duration>,
 }
 
@@ -61,7 +64,8 @@ impl RoundTrip {
         self.limit(floor, TRANSFER_TRIPS)
     }
 
-    /// The server may need all of `floor` itself.
+    /// Allows at least one round trip on top of `floor`, since the server's processing may take all of
+    /// `floor`.
     fn limit(self, floor: Duration, trips: u32) -> Duration {
         floor.saturating_add(self.time()).max(self.time() * trips)
     }

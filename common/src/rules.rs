@@ -43,7 +43,7 @@ macro_rules! features {
 features! {
     /// The masters accept `Mutation::Punch`.
     Punch = 2,
-    /// A client that the masters no longer remember is told so, and continues under a new id.
+    /// The masters refuse an expired client with `Code::Forgotten`, and the client continues under a new id.
     ForgottenClients = 2,
 
     /// The masters answer `MasterRequest::Backup`.
@@ -54,7 +54,7 @@ features! {
     StoreDetails = 3,
     /// The masters accept `MasterRequest::ChangeMasters`.
     ChangeMasters = 3,
-    /// The members of the Raft group are recorded with the numbers of their directories.
+    /// The members of the Raft group are recorded with the ids of their data directories.
     MasterDirectories = 3,
     /// The masters accept `Mutation::Replace`, and a file that `Publish` replaces goes into the trash.
     Replace = 3,
@@ -92,7 +92,7 @@ features! {
     Extend = 8,
     /// The masters accept `Mutation::Overwriting`.
     Overwriting = 8,
-    /// The masters know what is in the attributes of `ACL_XATTRS`.
+    /// The masters interpret the POSIX ACLs in `ACL_XATTRS`.
     Acls = 8,
     /// New contents for an existing file can leave its owner, mode, attributes and other names as they are.
     KeepAttributes = 8,
@@ -100,9 +100,9 @@ features! {
     /// its directory was deleted, too.
     TrashKeepsNames = 8,
 
-    /// The masters know objects and S3 keys.
+    /// The masters support objects and S3 keys.
     Objects = 9,
-    /// The masters accept late fields of messages.
+    /// The masters accept messages with optional trailing fields (`wire::Late`).
     LateFields = 9,
 
     /// There can be clients that cannot destroy snapshots or the trash.
@@ -117,11 +117,12 @@ features! {
     LogPositions = 10,
     /// Each write raises the change time, and replaces a modification time that is far ahead.
     WritesRaiseTimes = 10,
-    /// A directory without a name has no links.
+    /// A removed directory has a link count of 0.
     RemovedDirectoryLinks = 10,
     /// A file counts towards the quotas of all its names.
     LinkQuotas = 10,
-    /// A limited client finds what was deleted in its directory by a path that began above it.
+    /// A client that is limited to a directory sees the trash entries from it even if they were deleted
+    /// through a path that starts above it.
     TrashPathsFromAbove = 10,
     /// The deletion of a snapshot drops the unfinished forks that only it needed.
     AbandonedForks = 10,
@@ -135,7 +136,7 @@ features! {
     /// The deletion of a snapshot ends the clones in progress.
     EndedClones = 12,
 
-    /// Chunks can be coded.
+    /// Chunks can be erasure-coded.
     Erasure = 13,
     /// `StoreRequest::Overwritten` changes the times of a file.
     Overwritten = 13,
@@ -148,22 +149,24 @@ features! {
     /// Quotas also count open deleted files, unfinished puts and extended attributes, and limit their trash. The masters
     /// accept `Mutation::BeginPut` and `Command::Reclaim`.
     Ledger = 14,
-    /// Near a quota, a new chunk may be as long as its file, up to half of what is left.
+    /// Near a quota's limit, a new chunk may be as long as its file, up to half of the remaining quota.
     GrowingChunks = 14,
     /// Stores have labels of their own, and directories cold policies. Existing files can adopt a policy. The masters
     /// remember when the data of a file has last changed, if that differs from its change time.
     Tiers = 14,
-    /// A store that has recently got far more new chunks than the average comes after the others.
+    /// Placement ranks a store last if it has recently received far more new chunks than the average.
     ManyRecent = 14,
-    /// A crowded store prevents only the delegation of directories whose files it can get.
+    /// A nearly full store blocks the delegation only of directories whose files could be placed on it.
     DelegationsBesideCrowdedStores = 14,
     /// The reply to `Mutation::ReportWrites` of a limited client names the files that were left out.
     BindingAnnouncements = 14,
-    /// `Mutation::Empty` can place the new chunk of a file that loses one on stores that take no other chunks.
+    /// When `Mutation::Empty` frees a chunk, it may place the replacement on stores that are too full for
+    /// other new chunks.
     EmptyUsesReserve = 14,
     /// `Mutation::FillHole` behind the sealed end of a file adds a hole up to there and an open chunk, both or neither.
     FillsBeyondEnd = 14,
-    /// The leader names the store of a new replica, and one entry swaps it for the one that it replaces.
+    /// The leader chooses the store of a new replica, and a single log entry swaps the new replica for the
+    /// old one.
     Planner = 14,
     /// A new chunk that would have too few replicas gets one on a drained server, unless that is empty already.
     DrainsFillIn = 14,

@@ -10,9 +10,9 @@ use std::arch::x86_64::{
 };
 use std::sync::LazyLock;
 
-/// Bytes that one round takes.
+/// Bytes consumed by one iteration of the folding loop.
 const ROUND: usize = 128;
-/// For less, the other way is as fast.
+/// For shorter inputs, `crc-fast` is just as fast.
 const BYTES_MIN: usize = 2 * ROUND;
 
 static FITS: LazyLock<bool> = LazyLock::new(|| {
@@ -30,7 +30,7 @@ const fn power(n: u32) -> i64 {
     (power as i64) << 1
 }
 
-/// What moves 16 bytes forward by this number of bits: a factor for each half.
+/// The constants that fold a 128-bit lane forward by `bits`: the multipliers for its low and high half.
 const fn factors(bits: u32) -> (i64, i64) {
     (power(bits + 32), power(bits - 32))
 }

@@ -1,4 +1,4 @@
-//! Framed connections: how they are made, called and served. This folder owns their sockets and tasks. It
+//! Framed connections: connecting, sending requests and serving them. This folder owns their sockets and tasks. It
 //! imports `tls`, `credentials` and `host`, and understands no message but greetings and refusals.
 
 pub(crate) mod conn;

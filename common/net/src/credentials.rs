@@ -1,4 +1,4 @@
-//! What proves who a member is: the authority, credential files, tokens and capabilities. This folder only
+//! Authentication: the certificate authority, credential files, tokens and capabilities. This folder only
 //! computes and parses: it opens no socket and no file.
 
 pub(crate) mod authority;

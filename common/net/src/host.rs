@@ -1,5 +1,5 @@
-//! What servers and clients need of their own machine: its name, addresses, files, buffers and options of
-//! sockets. This folder imports no other, and talks to no other machine.
+//! Helpers for the local machine: host name, addresses, files, buffers and socket options. This module
+//! imports no other module of the crate, and does not use the network.
 
 pub mod address;
 pub(crate) mod buffers;

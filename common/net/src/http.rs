@@ -1,6 +1,6 @@
-//! A small HTTP server for monitoring. It has a thread of its own: it answers while the others are busy, and a
-//! slow reader never makes them wait. It only reads: there is no method but GET and HEAD, and each connection
-//! serves one request. It knows of the process only what its routes tell it, and imports only `host`.
+//! A small HTTP server for monitoring. It runs on its own thread, so it responds while the process is busy,
+//! and slow clients block nothing else. It supports only GET and HEAD, with one request per connection. It
+//! sees the process only through its routes, and imports only `host`.
 
 pub mod process;
 
@@ -22,7 +22,7 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 
-/// Maximum number of connections. Another one replaces the oldest that has sent no request, or waits.
+/// Maximum number of connections. A new connection evicts the oldest that has sent no request, or else waits.
 const CONNS_MAX: usize = 32;
 /// Maximum size of a request in bytes, and maximum number of its headers.
 const HEAD_BYTES_MAX: usize = 8 * 1024;
@@ -63,14 +63,11 @@ impl Request {
     }
 }
 
-/// A response.
 #[derive(Clone, Debug)]
 pub struct Response {
-    /// The status code.
     pub status: u16,
-    /// Further headers. The length of the body and the end of the connection are added.
+    /// Additional headers. The server adds `Content-Length` and `Connection: close`.
     pub headers: Vec<(&'static str, String)>,
-    /// The body.
     pub body: Vec<u8>,
 }
 
@@ -97,7 +94,7 @@ impl Response {
     }
 }
 
-/// Answers requests. It may wait, for example for another server: each request has a thread.
+/// The request handler. It may block, since each request runs on its own thread.
 pub type Routes = Arc<dyn Fn(&Request) -> Response + Send + Sync>;
 
 /// Parses the address on which a configuration wants this server to listen.
@@ -165,7 +162,7 @@ async fn accept(listener: TcpListener, routes: Routes) {
         match listener.accept().await {
             Ok((stream, from)) => {
                 silent.retain(|(task, has_asked)| !task.is_finished() && !has_asked.load(Ordering::Relaxed));
-                // Clients that send nothing must not keep others out.
+                // Evict idle connections, so that they cannot lock out other clients.
                 if room.available_permits() == 0
                     && let Some((oldest, _)) = silent.pop_front()
                 {
@@ -249,7 +246,7 @@ pub fn answer(
     export: impl FnOnce(&mut Page),
 ) -> Option<Response> {
     Some(match request.path.as_str() {
-        // This depends on no disk and no other server, so that no supervisor restarts a whole cluster because of
+        // Liveness depends on no disk and no other server, so that no supervisor restarts a whole cluster because of
         // a network failure.
         "/healthz" => Response::text(200, "ok"),
         "/readyz" => match ready() {
@@ -266,7 +263,6 @@ pub fn answer(
     })
 }
 
-/// The response for a path that does not exist.
 pub fn not_found() -> Response {
     Response::text(404, "not found; there are /healthz, /readyz and /metrics")
 }

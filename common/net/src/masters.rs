@@ -24,14 +24,15 @@ use tokio::task::JoinHandle;
 /// Maximum time for one master to answer, a little longer than an election. Then the request is repeated,
 /// possibly to another master. This is safe because masters carry out a repeated request only once.
 const CALL_LIMIT: Duration = Duration::from_millis(1200);
-/// The same for requests with which the master waits until others have answered it, or until their leases end.
+/// Timeout for requests during which the master waits for other servers to acknowledge, or for their leases
+/// to expire.
 const AGREEMENT_LIMIT: Duration = Duration::from_millis(3 * SESSION_MS);
-/// The same for a change of the group of masters. A new master may have to receive a Raft snapshot first.
+/// Timeout for a Raft membership change. A new master may have to receive a Raft snapshot first.
 const CHANGE_LIMIT: Duration = Duration::from_secs(700);
 /// Maximum time for connecting to a master.
 const DIAL_LIMIT: Duration = Duration::from_millis(500);
-/// How often clients ask the leader for the addresses of all masters, and how often servers do, which are fewer. A new
-/// leader is asked at once.
+/// How often a client refreshes the masters' addresses from the leader. It also does so after each change of
+/// leader.
 const LEARN_EVERY: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(2));
 
 /// How long to wait for an answer.
@@ -43,8 +44,8 @@ pub enum Wait {
     LongPoll,
     /// The master may wait until all stores with a lease, or all masters, have answered it.
     Agreement,
-    /// The group of masters is changed, which can take long. Meanwhile, no other master is asked: the request has no
-    /// number, so two masters could carry it out.
+    /// A Raft membership change, which can take long. It is not sent to other masters meanwhile: it has no
+    /// request id, so two masters could both apply it.
     Change,
 }
 
@@ -70,7 +71,8 @@ pub type MaySend<'a> = &'a (dyn Fn() -> bool + Send + Sync);
 /// Why there is no answer.
 #[derive(Debug, thiserror::Error)]
 pub enum Unanswered {
-    /// None came in time, or the request may not be sent any more. It is unknown whether it was carried out.
+    /// No reply came in time, or `MaySend` forbade another attempt. The request may or may not have been
+    /// applied.
     #[error("no leading master answered within {ms} ms (last: {last})")]
     Late {
         /// How long the caller waited, in milliseconds.
@@ -89,15 +91,15 @@ enum Attempt<A> {
     Answered(A),
     /// There is another leader or none, so the request must be repeated. The text is the reason.
     Again(String),
-    /// As in `Unanswered`.
+    /// A permanent refusal, as in `Unanswered::Refused`.
     Refused(Refusal),
-    /// The request may not be sent any more.
+    /// `MaySend` has forbidden further attempts.
     Cancelled,
 }
 
-/// The masters of a cluster.
+/// A client of the masters, which tracks the leader and retries requests.
 pub struct Masters {
-    /// Its cluster is replaced by the one below.
+    /// The `cluster` field of `Masters` overrides `who.cluster`.
     who: Introduction,
     addrs: Arc<Addresses>,
     /// When the leader was last asked for the addresses of all masters.
@@ -154,7 +156,7 @@ impl Masters {
         self.addrs.members()
     }
 
-    /// The number of the last snapshot of which the caller has heard. Connections to stores share it.
+    /// The latest snapshot number that the caller has seen. Connections to stores share this counter.
     pub fn snapshot(&self) -> Arc<AtomicU64> {
         self.who.snapshot.clone()
     }
@@ -168,8 +170,8 @@ impl Masters {
         }
     }
 
-    /// Repeats a request until a leader answers or the deadline passes. A deadline that is too close for the distance
-    /// of the masters is postponed.
+    /// Retries a request until a leader replies or the deadline passes. A deadline that is too short for the
+    /// round-trip time is extended.
     pub async fn ask<Q: Message, A: FromMaster>(
         &self,
         request: &Q,
@@ -179,7 +181,7 @@ impl Masters {
         self.ask_while(&|| true, request, wait, deadline).await
     }
 
-    /// The same, but gives up as soon as the request may not be sent any more.
+    /// Like `ask`, but gives up as soon as `may_send` returns false.
     pub async fn ask_while<Q: Message, A: FromMaster>(
         &self,
         may_send: MaySend<'_>,
@@ -252,8 +254,8 @@ impl Masters {
         });
     }
 
-    /// Learns the addresses of all masters from the leader, if that was long ago or `is_new`. After a
-    /// change of the group, those that were known before may be gone.
+    /// Fetches the masters' addresses from the leader, if the refresh interval has passed or the leader
+    /// `is_new`. After a membership change, all previously known masters may be gone.
     fn learn_members(&self, leader: &Conn, is_new: bool) -> Option<JoinHandle<()>> {
         let pause = if self.who.caller == Caller::Client { LEARN_EVERY.0 } else { LEARN_EVERY.1 };
         {

@@ -21,7 +21,7 @@ pub const TLS_FIRST_BYTE: u8 = 0x16;
 /// Maximum length of the plain data in a TLS record, in bytes.
 pub const RECORD_BYTES: usize = 16 * 1024;
 
-/// Size of the buffer that `Tls::seal` needs for this much data. Now and then it needs more, and says so.
+/// Size of the buffer that `Tls::seal` needs for this much data. A key update needs more, which `seal` reports with `TlsError::Needs`.
 pub const fn sealed_len(plain: usize) -> usize {
     plain + plain.div_ceil(RECORD_BYTES) * RECORD_EXTRA
 }
@@ -33,7 +33,6 @@ pub enum Expected {
     Master,
     /// The master with this number.
     ThisMaster(u64),
-    /// This chunkserver.
     Server(ServerId),
 }
 
@@ -46,7 +45,7 @@ pub struct Opened {
     pub given: usize,
 }
 
-/// Why TLS did not go on.
+/// Why a TLS operation failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TlsError {
     /// The buffer is too small, nothing was done: repeat the call with one of this size.
@@ -60,17 +59,17 @@ pub enum TlsError {
     Broken(String),
 }
 
-/// rustls during the handshake.
+/// The state of rustls during the handshake.
 enum Handshake {
     Calling(Box<UnbufferedClientConnection>),
     Serving(Box<UnbufferedServerConnection>),
 }
 
-/// One side of a connection.
+/// One endpoint of a TLS session, without I/O.
 pub struct Tls {
     /// Exists until the handshake is complete.
     handshake: Option<Handshake>,
-    /// Exists after that.
+    /// Exists once the handshake is complete.
     records: Option<Box<Records>>,
     /// The certificate of the other side, after the handshake.
     certificate: Option<CertificateDer<'static>>,
@@ -119,7 +118,7 @@ impl Tls {
         }
     }
 
-    /// Goes on with the handshake: takes bytes from the front of `received`, which the caller removes, and appends
+    /// Advances the handshake: takes bytes from the front of `received`, which the caller removes, and appends
     /// to `out` what has to be sent, also after an error. Returns how many it took, and whether the handshake is
     /// complete. The calling side begins with nothing received.
     ///
@@ -142,8 +141,8 @@ impl Tls {
         self.records.as_mut().ok_or_else(incomplete)?.seal(plain, out)
     }
 
-    /// Decrypts records from the front of `received` into `into`, until one of them is used up. Data that does not
-    /// fit comes with the next call, which needs nothing received for that.
+    /// Decrypts records from the front of `received` until it is exhausted or `into` is full. Plaintext that
+    /// does not fit is returned by the next call, even without new input.
     ///
     /// # Errors
     /// The connection is unusable.
@@ -172,8 +171,8 @@ impl Tls {
         self.at < self.left.len()
     }
 
-    /// The member at the other end, by its certificate. The caller decides whether a member of another cluster, who
-    /// is a stranger here, may stay.
+    /// The peer's identity according to its certificate. A member of another cluster counts as `Stranger`;
+    /// the caller decides whether to accept it.
     pub fn identity(&self, cluster: ClusterId) -> PeerIdentity {
         match self.certificate.as_ref().and_then(|certificate| member_of(certificate, cluster)) {
             Some((who, key)) => PeerIdentity::Member { who, key },
@@ -205,8 +204,8 @@ impl Tls {
         len
     }
 
-    /// Lets rustls go on with the handshake until it waits for more. Returns how much it took of `received`, and
-    /// whether the handshake is complete.
+    /// Drives the handshake until rustls needs more input. Returns the number of bytes consumed, and whether
+    /// the handshake is complete.
     fn advance(&mut self, received: &mut [u8]) -> Result<(usize, bool), TlsError> {
         let mut taken = 0;
         while let Some(handshake) = &mut self.handshake {
@@ -237,7 +236,7 @@ impl Tls {
         Ok((taken, true))
     }
 
-    /// Takes the keys from rustls, which has done its part.
+    /// Extracts the traffic keys from rustls after the handshake.
     fn complete(&mut self) -> Result<(), Error> {
         let Some(handshake) = self.handshake.take() else { return Ok(()) };
         let certificates = handshake.common().peer_certificates();
@@ -251,11 +250,11 @@ impl Tls {
     }
 }
 
-/// What rustls waits for.
+/// How to proceed after a step of the handshake.
 enum Next {
-    /// Nothing: call it again.
+    /// Call rustls again at once.
     Again,
-    /// More data of the other side, or the end of the handshake.
+    /// rustls needs more input, or the handshake is complete.
     Wait,
 }
 

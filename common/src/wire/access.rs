@@ -7,13 +7,10 @@ use super::s3_keys::{NewS3Key, S3KeyItem};
 use crate::{ClientNumber, FileId, Principal, PublicKey, Secret, ServerId};
 use bincode::{Decode, Encode};
 
-/// The version of `Feature::Certificates`.
 pub const ACCESS_RULES: u16 = crate::Feature::Certificates.version();
 
-/// The version of `Feature::LimitedClients`.
 pub const LIMITS_RULES: u16 = crate::Feature::LimitedClients.version();
 
-/// The version of `Feature::HistoryKeepers`.
 pub const HISTORY_RULES: u16 = crate::Feature::HistoryKeepers.version();
 
 /// Maximum number of clients with a certificate.
@@ -22,53 +19,48 @@ pub const CLIENTS_MAX: usize = 65_536;
 /// What a client may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Rights {
-    /// The directory to which it is limited; `FileId::ROOT` for the whole tree.
+    /// The directory to which the client is limited; `FileId::ROOT` for the whole tree.
     pub root: FileId,
-    /// Whether it may change files and names.
+    /// Whether the client may change files and names.
     pub write: bool,
-    /// Whether it may administer the cluster.
+    /// Whether the client may administer the cluster.
     pub admin: bool,
 }
 
-/// What an applicant wants to be.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Role {
-    /// A master.
     Master {
-        /// Its number in the Raft group; by default the masters choose one.
+        /// The master's id in the Raft group; with `None` the masters choose one.
         id: Option<u64>,
     },
-    /// A chunkserver.
     Server {
-        /// The uuids of the stores that its data directories contain already.
+        /// The uuids of the stores that already exist in the chunkserver's data directories.
         stores: Vec<u128>,
     },
-    /// A client.
     Client {
-        /// What it may do.
         rights: Rights,
-        /// After this time, in milliseconds of the masters' clock, it may do nothing any more.
+        /// Time until access expires, in milliseconds of the masters' clock.
         ms: Option<u64>,
     },
     /// A client that reads and writes, and gets the secrets of the S3 keys within its directory. Masters
     /// accept it with `Feature::Objects`.
     Gateway {
-        /// The directory to which it is limited; `FileId::ROOT` for the whole tree.
+        /// Access is limited to this directory; `FileId::ROOT` for the whole tree.
         root: FileId,
-        /// After this time, in milliseconds of the masters' clock, it may do nothing any more.
+        /// Time until access expires, in milliseconds of the masters' clock.
         ms: Option<u64>,
     },
     /// A client that reads and writes, but cannot destroy snapshots or the trash. Masters accept it with `Feature::HistoryKeepers`.
     HistoryKeeper {
-        /// The directory to which it is limited; `FileId::ROOT` for the whole tree.
+        /// Access is limited to this directory; `FileId::ROOT` for the whole tree.
         root: FileId,
-        /// After this time, in milliseconds of the masters' clock, it may do nothing any more.
+        /// Time until access expires, in milliseconds of the masters' clock.
         ms: Option<u64>,
     },
 }
 
 impl Role {
-    /// What it may do, if it is a client.
+    /// The rights of a client role; `None` for masters and chunkservers.
     pub fn rights(&self) -> Option<Rights> {
         match self {
             Role::Master { .. } | Role::Server { .. } => None,
@@ -83,9 +75,8 @@ impl Role {
 /// A request for a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Applicant {
-    /// Its public key. If a request is repeated with the same key, the answer names the same member.
+    /// A retry with the same key yields the same member.
     pub key: PublicKey,
-    /// What it wants to be.
     pub role: Role,
     /// For administrators: the name of a client, which is unique, or the host of a server.
     pub name: String,
@@ -95,15 +86,11 @@ pub struct Applicant {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum AccessRequest {
     /// An administrator requests a certificate for another member.
-    Admit {
-        /// The other member.
-        applicant: Applicant,
-    },
-    /// A host with a join token requests a certificate. It is the only request that needs none.
+    Admit { applicant: Applicant },
+    /// A host with a join token requests a certificate. It is the only request that needs no certificate.
     Join {
         /// The token's secret.
         secret: Secret,
-        /// The host.
         applicant: Applicant,
     },
     /// Requests a new certificate for the caller's own key.
@@ -112,33 +99,30 @@ pub enum AccessRequest {
     MakeToken {
         /// SHA-256 of the secret.
         hash: [u8; 32],
-        /// Whether it also admits masters.
+        /// Whether the token also lets masters join.
         masters: bool,
     },
     /// A disk has moved to another machine: the caller, which has the disk's certificate, passes the store on.
     HandOver {
         /// The store's uuid.
         store: u128,
-        /// The chunkserver that will register it.
+        /// The chunkserver that will register the store.
         to: ServerId,
     },
     /// A page of the members.
     Members {
-        /// Begin after this one.
+        /// Pagination cursor: the last item of the previous page.
         after: Option<Principal>,
     },
     /// Removes a member. The answer comes when no server serves it any more.
-    Remove {
-        /// The member.
-        who: Principal,
-    },
-    /// Makes a new authority. Members fetch new certificates by themselves.
+    Remove { who: Principal },
+    /// Creates a new certificate authority. Members fetch new certificates by themselves.
     Rotate,
     /// Ends trust in all authorities but the latest. The masters refuse while a chunkserver or client has not shown
     /// a certificate of that one.
     FinishRotation,
-    /// The leading master of an open cluster asks another master to join it and get a certificate. Each master
-    /// judges this alone, and obeys only while its cluster has no authority.
+    /// The leader of a cluster without certificates asks another master to obtain one. The receiver complies
+    /// only while its own state has no certificate authority.
     Close {
         /// The authority that the cluster is about to get.
         authority: PublicKey,
@@ -148,14 +132,13 @@ pub enum AccessRequest {
     Enroll {
         /// 128 random bits of the chunkserver, as in `Register`.
         server_uuid: u128,
-        /// Its public key.
         key: PublicKey,
-        /// Its host, for administrators.
+        /// The chunkserver's host name, for administrators.
         name: String,
     },
     /// Sets whether callers need certificates. The answer comes when all stores know it.
     SetSecurity {
-        /// If not, the cluster is permissive: callers without a certificate are served, too.
+        /// If false, the cluster is permissive: callers without a certificate are served, too.
         required: bool,
     },
     /// Asks who is connected to the leading master without a certificate.
@@ -164,22 +147,19 @@ pub enum AccessRequest {
     /// They lose their access.
     FinishRotationAnyway,
     /// During a rotation, a master gives the leading one its new public key.
-    ReplaceKey {
-        /// The key.
-        key: PublicKey,
-    },
+    ReplaceKey { key: PublicKey },
     /// Adds an S3 key. Masters accept it with `Feature::Objects`.
     AddS3Key(NewS3Key),
     /// A gateway requests a page of the S3 keys within its directory, with their secrets.
     S3Keys {
-        /// Begin after this one.
+        /// Pagination cursor: the last item of the previous page.
         after: Option<ClientNumber>,
     },
     /// A page of the S3 keys, without their secrets.
     S3KeyItems {
-        /// Only those that this gateway gets.
+        /// List only the keys that this gateway receives.
         known_to: Option<ClientNumber>,
-        /// Begin after this one.
+        /// Pagination cursor: the last item of the previous page.
         after: Option<ClientNumber>,
     },
     /// Asks which clients are gateways.
@@ -195,7 +175,7 @@ pub enum StoreRight {
     Read,
     /// Read and write all chunks.
     Write,
-    /// Only what a capability allows.
+    /// Access only the chunks for which the client presents a capability.
     Capability,
 }
 
@@ -216,12 +196,11 @@ pub struct AccessList {
     pub keys: Vec<(u8, Secret)>,
 }
 
-/// The latest form of the rules in `AccessList` that this build enforces. A store reports it with each
-/// heartbeat. With 1 it enforces everything but `StoreRight::Capability`, and refuses such clients. With 2 it
-/// serves them by their capabilities.
+/// The latest format version of `AccessList` that this build enforces; stores report it in each heartbeat.
+/// Version 1 refuses clients with `StoreRight::Capability`, and version 2 checks their capabilities.
 pub const ACCESS_LIST_FORM: u16 = 2;
 
-/// The first form with which a store checks capabilities.
+/// The first `ACCESS_LIST_FORM` in which a store checks capabilities.
 pub const CAPABILITY_FORM: u16 = 2;
 
 /// Most clients or chunkservers in one `StoreRequest::ReportAccess`.
@@ -233,30 +212,27 @@ const _: () = assert!(CLIENTS_MAX * 6 < 512 * 1024);
 /// A member, as administrators see it.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct MemberItem {
-    /// The member.
     pub who: Principal,
-    /// Its public key.
     pub key: PublicKey,
     /// The name of a client, or the host of a server when it joined.
     pub name: String,
     /// The rights of a client.
     pub rights: Option<Rights>,
-    /// Remaining time of a client, in milliseconds.
+    /// Time until a client's access expires, in milliseconds.
     pub ms: Option<u64>,
-    /// Address of its last connection to the leading master, and how long ago its last request was, in
-    /// milliseconds.
+    /// The address of the member's last connection to the leader, and the milliseconds since its last
+    /// request.
     pub last_use: Option<(String, u64)>,
-    /// Whether it has not shown a certificate of the latest authority yet, or its last connection has an earlier
-    /// one.
+    /// Whether the member has not yet presented a certificate of the latest authority, or used an older one
+    /// on its last connection.
     pub is_outdated: bool,
 }
 
 /// Answers to `AccessRequest`.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum AccessReply {
-    /// The certificate.
     Certificate {
-        /// The member that it names.
+        /// The subject of the certificate.
         who: Principal,
         /// The certificate in DER.
         der: Vec<u8>,
@@ -265,41 +241,34 @@ pub enum AccessReply {
     },
     /// A page of the members.
     Members {
-        /// The members.
         items: Vec<MemberItem>,
-        /// Whether there are more.
+        /// Whether another page follows.
         more: bool,
     },
-    /// Answer to `PlainCallers`.
     PlainCallers(Vec<PlainCaller>),
-    /// The number of the S3 key among the clients.
+    /// The client number that was assigned to the new S3 key.
     S3KeyAdded(ClientNumber),
     /// A page of the S3 keys that a gateway serves.
     S3Keys {
-        /// The S3 keys, with their secrets.
         items: Vec<S3Key>,
-        /// Whether there are more.
+        /// Whether another page follows.
         more: bool,
     },
     /// A page of the S3 keys, for administrators.
     S3KeyItems {
-        /// The S3 keys.
         items: Vec<S3KeyItem>,
-        /// Whether there are more.
+        /// Whether another page follows.
         more: bool,
     },
-    /// The clients that are gateways.
     Gateways(Vec<ClientNumber>),
-    /// The clients that cannot destroy history.
     HistoryKeepers(Vec<ClientNumber>),
 }
 
 /// A caller that is connected without a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct PlainCaller {
-    /// Its address.
     pub addr: String,
-    /// What it says to be.
+    /// The role that the caller claimed in its `Hello`; not authenticated.
     pub caller: Caller,
     /// Milliseconds since its last request.
     pub idle_ms: u64,

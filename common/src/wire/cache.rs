@@ -1,5 +1,5 @@
 //! Caches of names and attributes in mounts. A mount may answer from its cache while it has a lease for that. The
-//! leading master knows which directories each mount caches, and has it drop what another client is about to change.
+//! leading master knows which directories each mount caches, and sends invalidations for entries that another client is about to change.
 
 use super::client_master::{Attr, ChunkInfo};
 use crate::limits::{CACHE_MS, DRIFT_PERCENT, ELECTION_MS_MAX};
@@ -8,13 +8,14 @@ use bincode::{Decode, Encode};
 
 /// Maximum number of directories in a `CacheBegin`.
 pub const CACHE_DIRECTORIES_MAX: usize = 256;
-/// How long a master keeps a `CachePoll` open if there is nothing to drop, in milliseconds.
+/// How long a master keeps a `CachePoll` open if there are no invalidations, in milliseconds.
 pub const CACHE_POLL_MS: u64 = 150;
-/// The kernel may use an answer until this long before the end of the lease, in milliseconds: that is how late it can
-/// get the answer.
+/// Kernel cache timeouts end this long before the lease does, to allow for a reply that reaches the kernel
+/// late. In milliseconds.
 pub const CACHE_ANSWER_MS: u64 = 50;
 
-// All caches are over before followers elect another leader, which does not know them, whatever their clocks.
+// Even with clock drift, all cache leases expire before followers can elect a new leader, which would not
+// know of them.
 const _: () = assert!(CACHE_MS * 100 < ELECTION_MS_MAX * (100 - DRIFT_PERCENT));
 const _: () = assert!(2 * CACHE_POLL_MS + CACHE_ANSWER_MS < CACHE_MS);
 
@@ -32,32 +33,30 @@ pub struct CacheLease {
 /// Requests a lease, or registers more directories under one.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct CacheBegin {
-    /// The mount.
     pub mount: ClientId,
     /// Increases with each lease that the mount requests, so that late messages do not end a later one.
     pub attempt: u64,
-    /// The lease to which the directories are added. `None` requests one, and ends the one before.
+    /// The lease to which the directories are added. `None` requests a new lease and ends the previous one.
     pub lease: Option<CacheLease>,
     /// Directories that the mount has in its cache from an earlier lease, at most `CACHE_DIRECTORIES_MAX`.
     pub directories: Vec<FileId>,
-    /// The log time until which the cache contains all changes.
+    /// The cache reflects all changes up to this time of the masters' log.
     pub known_ns: u64,
 }
 
-/// Asks what to drop. The answer comes as soon as there is something, or after `CACHE_POLL_MS`.
+/// A long poll for invalidations. The master replies as soon as there are any, or after `CACHE_POLL_MS`.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct CachePoll {
-    /// The lease.
     pub lease: CacheLease,
     /// Increases with each poll under the lease.
     pub number: u64,
-    /// The last drop that the mount knows of.
+    /// Number of the last invalidation that the mount has received.
     pub received: u64,
-    /// The drops up to there that it has not carried out yet.
+    /// Numbers of the received invalidations that the mount has not completed yet.
     pub unfinished: Vec<u64>,
     /// Directories that are not in the cache any more.
     pub returned: Vec<FileId>,
-    /// Whether to extend the lease. A mount that no program uses only listens until it is over.
+    /// Whether to renew the lease. An idle mount polls without renewing until the lease expires.
     pub renews: bool,
 }
 
@@ -66,28 +65,29 @@ pub struct CachePoll {
 pub enum CacheRequest {
     /// Requests a lease.
     Begin(CacheBegin),
-    /// Extends it, and asks what to drop.
+    /// Renews the lease, and waits for invalidations.
     Poll(CachePoll),
 }
 
-/// What another client is about to change.
+/// An invalidation of cached entries that another client is about to change.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct CacheDrop {
-    /// Increases with each drop under the lease.
+    /// Increases with each invalidation under the lease.
     pub number: u64,
-    /// The log time when the masters sent it. What was read up to then does not contain the change.
+    /// The log time at which the invalidation was sent. Replies read up to that time do not reflect the
+    /// change.
     pub sent_ns: u64,
-    /// The directory. Its own attributes change, too.
+    /// The affected directory. Its own attributes are invalidated, too.
     pub directory: FileId,
-    /// The name that appears, leads elsewhere or disappears, if any.
+    /// The name that is created, replaced or removed, if any.
     pub name: Option<Vec<u8>>,
     /// The inode that has this name, or whose attributes change.
     pub inode: Option<FileId>,
-    /// Whether this means everything in the directory, because another client gets it for itself.
+    /// Whether to invalidate the whole directory, because it is being delegated to another client.
     pub is_all: bool,
-    /// Whether the directory changes so often that the mount shall keep only its subdirectories.
+    /// Whether the directory changes so often that the mount should cache only its subdirectories.
     pub is_hot: bool,
-    /// If the mount itself has requested the change, under an earlier lease: the number that it gave it.
+    /// The `CachedRequest::number` of the change, if this mount itself requested it under an earlier lease.
     pub own: Option<u64>,
 }
 
@@ -96,74 +96,72 @@ pub struct CacheDrop {
 pub enum CacheReply {
     /// The mount has no such lease, and may request one after a pause.
     NoLease {
-        /// The pause in milliseconds.
+        /// How long to wait before requesting a lease, in milliseconds.
         pause_ms: u64,
     },
     /// The mount has a lease.
     Begun {
-        /// The lease.
         lease: CacheLease,
-        /// How long it lasted when the request arrived, in nanoseconds.
+        /// Remaining time of the lease when the request arrived, in nanoseconds.
         left_ns: u64,
-        /// The cache contains all changes until this log time, without the following inodes.
+        /// Once `forget` is invalidated, the cache reflects all changes up to this log time.
         known_ns: u64,
-        /// What to forget: these inodes, and all names in them. `None` means everything.
+        /// The inodes to invalidate, with all names in them. `None` invalidates the whole cache.
         forget: Option<Vec<FileId>>,
     },
-    /// The lease lasts.
+    /// The lease is still valid.
     Renewed {
-        /// How long it lasted when the request arrived, in nanoseconds.
+        /// Remaining time of the lease when the request arrived, in nanoseconds.
         left_ns: u64,
         /// The cache contains all changes until this log time.
         known_ns: u64,
         /// How many directories the mount may register.
         directories: u64,
-        /// What to drop, in order, without what was carried out.
+        /// The invalidations that the mount has not completed yet, in order.
         drops: Vec<CacheDrop>,
     },
 }
 
-/// What a mount may cache of an answer.
+/// Which parts of a reply a mount may cache.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct MayCache {
-    /// Whether it may cache the name, present or absent; or all names of a listing.
+    /// Whether the mount may cache the lookup result (positive or negative), or all names of a listing.
     pub name: bool,
-    /// The registered directory to which the attributes belong. `None`: they may not be cached. In a listing, this concerns
-    /// everything but subdirectories.
+    /// The registered directory to which the attributes belong. `None`: they may not be cached. In a listing, this applies to all entries except subdirectories.
     pub attr: Option<FileId>,
-    /// Whether they are those of a directory that changes often. Then its times and size are right for `CACHE_MS` only.
+    /// Whether the attributes belong to a frequently changing directory, whose times and size are valid for
+    /// `CACHE_MS` only.
     pub is_hot: bool,
 }
 
-/// A name or an inode after a change, read when the change had been applied.
+/// The state of a name or inode, read after a change was applied.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct SeenAfter {
     /// The directory and the name, or an inode alone.
     pub place: (FileId, Option<Vec<u8>>),
     /// The attributes, and the last chunk as in a lookup. `None` if nothing is there.
     pub found: Option<(Attr, Option<ChunkInfo>)>,
-    /// What the mount may cache of this.
+    /// Which parts of `found` the mount may cache.
     pub may: MayCache,
 }
 
-/// What a change of a mount means for its own cache.
+/// The updates that a mount applies to its cache after its own change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct ChangeSeen {
-    /// The names in directories and, without a name, the inodes that it can have changed. `None` means any: the request was a
-    /// repeated one.
+    /// The entries (directory and name) and inodes (no name) that may have changed. `None` if unknown,
+    /// because the request was a retry.
     pub changed: Option<Vec<(FileId, Option<Vec<u8>>)>>,
-    /// The names and directories of the request.
+    /// The new state of the names and directories that the request refers to.
     pub after: Vec<SeenAfter>,
 }
 
-/// A request of a mount with a cache: one about names, or a change.
+/// Wraps a namespace read or a mutation from a mount that caches metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct CachedRequest {
-    /// The mount.
     pub mount: ClientId,
-    /// Its lease, if it has one.
+    /// The mount's cache lease, if it has one.
     pub lease: Option<CacheLease>,
-    /// For a change: the number that the mount gave it. The request is repeated under the same number.
+    /// The number that the mount assigned to a mutation. Retries use the same number.
     pub number: u64,
     /// The id under which the mount has delegations of directories, if it has any.
     pub holder: Option<ClientId>,
@@ -177,10 +175,10 @@ pub struct CachedRequest {
 pub struct CachedReply {
     /// The encoded `MasterReply`.
     pub reply: Vec<u8>,
-    /// The log time at which the answer, or what was there after a change, was read.
+    /// The log time at which the master read the reply's contents, or the state after a mutation.
     pub read_ns: u64,
-    /// What the mount may cache of an answer about names.
+    /// For a namespace read: which parts of the reply the mount may cache.
     pub may: MayCache,
-    /// For a change: what it means for the cache.
+    /// For a mutation: how the mount must update its cache.
     pub seen: Option<ChangeSeen>,
 }

@@ -12,7 +12,6 @@ use bincode::{Decode, Encode};
 /// same epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct Origin {
-    /// The epoch.
     pub epoch: Epoch,
     /// The incarnation of the primary's store.
     pub incarnation: u64,
@@ -21,22 +20,19 @@ pub struct Origin {
 /// A write to a chunk, as it is described in messages, in the log and in memory.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct WriteOp {
-    /// Where it got its sequence number.
     pub origin: Origin,
-    /// Its sequence number.
     pub serial: Serial,
-    /// The client's request.
     pub request: RequestId,
     /// The client's lowest request that has not been answered.
     pub lowest: u64,
-    /// Its first byte in the chunk.
+    /// Byte offset in the chunk.
     pub offset: u64,
-    /// Its length in bytes.
+    /// Length in bytes.
     pub len: u32,
 }
 
 impl WriteOp {
-    /// Why this cannot be a valid write, if so.
+    /// The refusal code if a field is out of range.
     pub fn invalid(&self) -> Option<Code> {
         let len = self.len as u64;
         let bad = !(1..=WRITE_BYTES_MAX as u64).contains(&len)
@@ -50,27 +46,26 @@ impl WriteOp {
 /// The last record of a replica. Takeovers compare replicas by it.
 pub type LogPoint = (Origin, Serial);
 
-/// An answer that a chunk remembers for a client.
+/// The cached reply to a write, with which a chunk deduplicates retries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Answer {
     /// Sequence number of the client's request.
     pub seq: u64,
     /// First byte of the write in the chunk.
     pub offset: u64,
-    /// Its length in bytes.
+    /// Length in bytes.
     pub len: u32,
-    /// Its sequence number in the chunk.
+    /// The write's sequence number in the chunk.
     pub serial: Serial,
 }
 
-/// The answers that a chunk remembers for one client.
+/// A chunk's cached replies for one client.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Answers {
-    /// The client.
     pub client: ClientId,
-    /// Requests below this are refused: their answers are forgotten.
+    /// Requests with lower numbers are refused, because their replies were evicted.
     pub lowest: u64,
-    /// The answers, by increasing request number.
+    /// Sorted by request number.
     pub answers: Vec<Answer>,
 }
 
@@ -79,9 +74,7 @@ pub struct Answers {
 pub enum Peer {
     /// A fragment on its way along the chain; the payload contains the data.
     Forward {
-        /// The write it belongs to.
         request: RequestId,
-        /// The chunk it is for.
         handle: ChunkHandle,
         /// Index of the fragment in the write.
         index: u16,
@@ -94,20 +87,17 @@ pub enum Peer {
     },
     /// Back along the chain: whether this store and all after it have staged the fragment.
     PieceStaged {
-        /// The write.
         request: RequestId,
         /// Index of the fragment.
         index: u16,
-        /// The reason if one of them has not.
+        /// The reason, if a store of the chain has not staged the fragment.
         refused: Option<Code>,
     },
     /// Primary to secondary: the next write. If its data is sent inline, the payload contains it.
     Apply {
-        /// The chunk.
         handle: ChunkHandle,
         /// The epoch of the primary.
         epoch: Epoch,
-        /// The write.
         op: WriteOp,
         /// Origin of the previous write. The secondary refuses the message if its last record has another
         /// one.
@@ -121,31 +111,24 @@ pub enum Peer {
     },
     /// Secondary to primary: everything up to this sequence number is durable here.
     Applied {
-        /// The chunk.
         handle: ChunkHandle,
         /// The epoch of the Apply.
         epoch: Epoch,
-        /// The sequence number.
         serial: Serial,
     },
     /// Secondary to primary: an `Apply` is refused.
     ApplyRefused {
-        /// The chunk.
         handle: ChunkHandle,
         /// The epoch at the secondary.
         epoch: Epoch,
         /// Last sequence number up to which the secondary has all writes (for `Gap`).
         applied: Serial,
-        /// Why.
         code: Code,
     },
     /// Primary to secondary: how far the chunk is committed.
     Commit {
-        /// The chunk.
         handle: ChunkHandle,
-        /// The epoch.
         epoch: Epoch,
-        /// The commit point.
         committed: Serial,
         /// Number of the request that this answers, or 0.
         nonce: u64,
@@ -153,36 +136,28 @@ pub enum Peer {
     /// Secondary to primary: how far is the chunk committed? The answer is `Commit`. If the primary has not
     /// begun to lead in this epoch, it begins now.
     AskCommit {
-        /// The chunk.
         handle: ChunkHandle,
-        /// The epoch.
         epoch: Epoch,
-        /// Number of the request.
+        /// Matches the reply to its request.
         nonce: u64,
     },
     /// New primary to another replica: a configuration that the masters have committed.
-    NewEpoch {
-        /// The configuration.
-        config: ChunkConfig,
-    },
+    NewEpoch { config: ChunkConfig },
     /// Replica to new primary: the epoch is durable here, and these are my uncommitted records.
     Tail {
-        /// The chunk.
         handle: ChunkHandle,
         /// The new epoch.
         epoch: Epoch,
         /// The replica knows that everything up to here is committed.
         committed: Serial,
-        /// The records after it.
+        /// The records after `committed`.
         tail: Vec<LogPoint>,
         /// The last record: of the uncommitted ones, or else the last committed one.
         last: LogPoint,
     },
     /// New primary to another replica: remove all records after this one.
     Adopt {
-        /// The chunk.
         handle: ChunkHandle,
-        /// The epoch.
         epoch: Epoch,
         /// Sequence number of the last record to keep.
         keep: Serial,
@@ -190,41 +165,29 @@ pub enum Peer {
         committed: Serial,
     },
     /// Replica to new primary: the records are removed durably.
-    Adopted {
-        /// The chunk.
-        handle: ChunkHandle,
-        /// The epoch.
-        epoch: Epoch,
-    },
+    Adopted { handle: ChunkHandle, epoch: Epoch },
     /// Requests the data of a record, one fragment at a time.
     Fetch {
-        /// The chunk.
         handle: ChunkHandle,
-        /// The epoch.
         epoch: Epoch,
-        /// The record.
         serial: Serial,
-        /// Index of the fragment of 256 KiB.
+        /// Index of the 256 KiB fragment within the record.
         index: u16,
     },
     /// Answer to `Fetch`: the record, and the requested data as the payload.
     Fetched {
-        /// The chunk.
         handle: ChunkHandle,
-        /// The epoch.
         epoch: Epoch,
-        /// The record.
         op: WriteOp,
-        /// Index of the fragment of 256 KiB.
+        /// Index of the 256 KiB fragment within the record.
         index: u16,
         /// Checksums of the payload; `None` if the sender does not have the data.
         piece: Option<Piece>,
     },
     /// Joining replica to primary: requests the next committed data.
     Copy {
-        /// The copy in progress.
         copy: CopyId,
-        /// Number of the request.
+        /// Matches the reply to its request.
         nonce: u64,
         /// Copy only what was written after this sequence number.
         since: Serial,
@@ -235,7 +198,6 @@ pub enum Peer {
     },
     /// Primary to joining replica: data of the chunk, as the payload.
     CopyData {
-        /// Which copy.
         copy: CopyId,
         /// Number of the request that this answers.
         nonce: u64,
@@ -246,46 +208,32 @@ pub enum Peer {
         /// Length of the chunk in bytes.
         length: u32,
     },
-    /// Joining replica to primary, in the last round: requests remembered answers, in order of the clients'
+    /// Joining replica to primary, in the last round: requests the chunk's cached replies, in order of the clients'
     /// ids.
     CopyAnswers {
-        /// Which copy.
         copy: CopyId,
-        /// Number of the request.
+        /// Matches the reply to its request.
         nonce: u64,
-        /// The last client whose answers it already has.
+        /// The last client whose replies the joining replica already has.
         after: Option<ClientId>,
     },
-    /// Primary to joining replica: remembered answers, by client.
+    /// Primary to joining replica: cached replies, by client.
     CopiedAnswers {
-        /// Which copy.
         copy: CopyId,
         /// Number of the request that this answers.
         nonce: u64,
         /// At most as many clients as `copied_at_once` allows.
         answers: Vec<Answers>,
-        /// Whether there are more.
+        /// Whether another page follows.
         more: bool,
     },
     /// Joining replica to primary: everything up to this record is durable here.
-    Copied {
-        /// Which copy.
-        copy: CopyId,
-        /// The last record.
-        point: LogPoint,
-    },
+    Copied { copy: CopyId, point: LogPoint },
     /// Primary to joining replica: this copy has failed. The masters start another one.
-    CopyRefused {
-        /// Which copy.
-        copy: CopyId,
-        /// Why.
-        code: Code,
-    },
+    CopyRefused { copy: CopyId, code: Code },
     /// Primary to secondary: fork the chunk as it is at this record.
     Fork {
-        /// The chunk.
         handle: ChunkHandle,
-        /// The epoch.
         epoch: Epoch,
         /// The chunk's last record, which is committed.
         point: LogPoint,
@@ -293,17 +241,9 @@ pub enum Peer {
         config: ChunkConfig,
     },
     /// Secondary to primary: the fork is durable.
-    Forked {
-        /// The chunk.
-        handle: ChunkHandle,
-        /// The epoch.
-        epoch: Epoch,
-        /// The fork.
-        to: ChunkHandle,
-    },
+    Forked { handle: ChunkHandle, epoch: Epoch, to: ChunkHandle },
     /// Answer to an `AskCommit` with `ASK_LAST_RECORD`.
     LastRecord {
-        /// The chunk.
         handle: ChunkHandle,
         /// Number of the request that this answers.
         nonce: u64,
@@ -320,23 +260,23 @@ pub const ASK_LAST_RECORD: Epoch = Epoch(0);
 /// An attempt to add a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct CopyId {
-    /// The chunk.
     pub handle: ChunkHandle,
-    /// The epoch in which it began.
+    /// The epoch in which the attempt began.
     pub epoch: Epoch,
     /// Number of the attempt, given by the masters.
     pub attempt: u64,
 }
 
-/// Maximum number of clients whose answers are sent in one message to a joining replica of an earlier build.
+/// Maximum number of clients whose cached replies are sent in one message to a joining replica of an earlier build.
 pub const COPY_ANSWERS_MAX: usize = 4;
-/// A joining replica that accepts more first asks for the answers after this client, which does not exist.
+/// A sentinel for `after` in the first `CopyAnswers`: the joining replica accepts more than
+/// `COPY_ANSWERS_MAX` clients per message. No client has this id.
 pub const COPY_ANSWERS_MANY: ClientId = ClientId(0);
-/// Maximum number of clients and answers in one message, counted together. Each takes at most 29 bytes of the
+/// Maximum number of clients and cached replies in one message, counted together. Each takes at most 29 bytes of the
 /// frame.
 const COPY_ANSWERS_ALL_MAX: usize = 2048;
 
-/// For how many of these clients, from the first one on, the answers fit into one message.
+/// How many leading entries of `clients` fit into one `CopiedAnswers` message.
 pub fn copied_at_once(clients: &[Answers]) -> usize {
     let sums = clients.iter().scan(0, |sum, of_client| {
         *sum += 1 + of_client.answers.len();
@@ -355,7 +295,7 @@ impl Peer {
         }
     }
 
-    /// Why this cannot be a valid message, whatever the state of the receiver. The payload is checked
+    /// The refusal code if the message is malformed, whatever the receiver's state. The payload is checked
     /// elsewhere.
     pub fn invalid(&self) -> Option<Code> {
         let fits = |serial: &Serial| *serial <= Serial::MAX;

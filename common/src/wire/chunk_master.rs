@@ -15,7 +15,7 @@ use std::net::SocketAddr;
 /// A store's request for a lease.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Register {
-    /// The id that the masters gave it earlier, if any.
+    /// The id from an earlier registration, if any.
     pub store: Option<StoreId>,
     /// 128 random bits, chosen when the data directory was created.
     pub uuid: u128,
@@ -31,9 +31,9 @@ pub struct Register {
     pub rack: String,
     /// Address of the store's data port.
     pub addr: SocketAddr,
-    /// Bytes that it may use in all.
+    /// Total bytes that the store may use.
     pub capacity: u64,
-    /// Bytes that it uses.
+    /// Bytes in use.
     pub used: u64,
 }
 
@@ -50,7 +50,6 @@ pub struct StoreDetails {
     pub version: String,
 }
 
-/// The version of `Feature::StoreDetails`.
 pub const DETAILS_RULES: u16 = crate::Feature::StoreDetails.version();
 
 impl StoreDetails {
@@ -64,44 +63,41 @@ impl StoreDetails {
 /// The part of a heartbeat that concerns one store.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct StoreHeartbeat {
-    /// The store.
     pub store: StoreId,
-    /// Its lease.
     pub session: SessionId,
-    /// Bytes that it may use in all.
+    /// Total bytes that the store may use.
     pub capacity: u64,
-    /// Bytes that it uses.
+    /// Bytes in use.
     pub used: u64,
-    /// Instructions that it has carried out durably.
+    /// The removals that the store has made durable.
     pub confirmed: Vec<ReplicaRemoval>,
-    /// Its version of the store table.
+    /// The version of the store table that this store has.
     pub table: u64,
-    /// The last snapshot of which it knows.
+    /// Number of the latest snapshot that the store knows of.
     pub snapshot: u64,
 }
 
-/// The late fields of a heartbeat.
+/// Optional trailing fields of a heartbeat, which earlier builds do not send.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct LateBeat {
-    /// Whether the store knows strips. Only then does it take part in jobs.
+    /// Whether the store's build supports erasure coding. Only such stores get coding jobs.
     pub knows_strips: bool,
-    /// The fences that the store enforces. `None` if its build knows none.
+    /// The fences that the store enforces. `None` if its build does not support fences.
     pub fences: Late<Option<EnforcedFences>>,
 }
 
-/// The late fields of the answer to a heartbeat.
+/// Optional trailing fields of a heartbeat reply, which earlier builds do not receive.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct LateRenewal {
-    /// The store's parts in all jobs, if it knows strips.
+    /// The store's tasks in all erasure coding jobs, if it supports them.
     pub jobs: Vec<JobPart>,
-    /// The fences after those that the store enforces, if its build knows fences.
+    /// The fences that the store does not enforce yet, if it supports fences.
     pub fences: Late<Vec<Fence>>,
 }
 
-/// An instruction to a store, sent with the renewal of its lease.
+/// Notifies a store that it was removed from a chunk. Sent with the renewal of its lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct ReplicaRemoval {
-    /// The chunk.
     pub handle: ChunkHandle,
     /// From this epoch on the store is no replica of the chunk. `Epoch::DELETED` means that the chunk is
     /// deleted.
@@ -123,9 +119,8 @@ pub struct RepairInstruction {
 /// An entry of the masters' log. If two logs both contain it, they are equal up to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct LogEntry {
-    /// Its index.
     pub index: u64,
-    /// A random number that the leader gave it.
+    /// A random number that the leader assigned to the entry.
     pub salt: u64,
 }
 
@@ -147,11 +142,10 @@ pub enum ListedCopy {
     Replica(ChunkConfig),
     /// A strip of a coded chunk.
     Strip {
-        /// The strip.
         strip: ChunkHandle,
         /// The present epoch of its chunk.
         epoch: Epoch,
-        /// Its label.
+        /// The epoch of the conversion to strips, which identifies their `Label`.
         label: Epoch,
     },
 }
@@ -165,7 +159,7 @@ pub struct CopyList {
     pub next: Option<ChunkHandle>,
 }
 
-/// How many truncations of chunks a store has heard of. Each leading master counts from the beginning.
+/// A store's position in the leader's list of chunk truncations. Each new leader restarts the count.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct TruncationCursor {
     /// The term of the leading master.
@@ -177,15 +171,15 @@ pub struct TruncationCursor {
 /// A renewed lease. It counts from the moment when the heartbeat was *sent*.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Renewal {
-    /// Its length in milliseconds.
+    /// Length of the lease in milliseconds.
     pub session_ms: u64,
-    /// Instructions that the store must carry out durably before it extends its lease.
+    /// Removals that the store must carry out durably before it extends its lease.
     pub removals: Vec<ReplicaRemoval>,
     /// Chunks of which the store shall become a replica, including those that it is copying already.
     pub repairs: Vec<RepairInstruction>,
     /// The masters' version of the store table.
     pub table: u64,
-    /// The store table, if the store's version is another one.
+    /// The store table, if the store's version differs.
     pub stores: Option<Vec<StoreInfo>>,
     /// The last snapshot that was taken. All later writes come after it.
     pub snapshot: u64,
@@ -208,48 +202,31 @@ pub enum StoreRequest {
         incarnation: u64,
     },
     /// A store takes itself out of service because its disk has failed or is slow.
-    OutOfService {
-        /// The store.
-        store: StoreId,
-        /// Its lease.
-        session: SessionId,
-    },
+    OutOfService { store: StoreId, session: SessionId },
     /// Asks for the current configuration of a chunk, before the store serves it.
-    Confirm {
-        /// The store that asks.
-        store: StoreId,
-        /// Its lease.
-        session: SessionId,
-        /// The chunk.
-        handle: ChunkHandle,
-    },
+    Confirm { store: StoreId, session: SessionId, handle: ChunkHandle },
     /// The primary has restarted and asks for a new epoch of the chunk.
     Takeover {
-        /// The primary.
+        /// The sender, which is the chunk's primary.
         store: StoreId,
-        /// The chunk.
         handle: ChunkHandle,
-        /// The epoch that it knows.
+        /// The chunk's epoch as the primary knows it.
         epoch: Epoch,
     },
     /// The primary reports replicas that do not answer.
     Silent {
-        /// The primary.
+        /// The sender, which is the chunk's primary.
         store: StoreId,
-        /// The chunk.
         handle: ChunkHandle,
-        /// The epoch.
         epoch: Epoch,
-        /// The replicas.
+        /// The unresponsive replicas.
         suspects: Vec<StoreId>,
     },
     /// The primary has stopped to admit writes, and reports the final length of the chunk.
     Seal {
-        /// The primary.
+        /// The sender, which is the chunk's primary.
         store: StoreId,
-        /// The chunk.
         handle: ChunkHandle,
-        /// The epoch.
         epoch: Epoch,
         /// Length in bytes.
         length: u64,
@@ -258,22 +235,13 @@ pub enum StoreRequest {
     },
     /// A store reports that its own copy does not match its checksums. The masters remove it and add a new
     /// replica.
-    Corrupt {
-        /// The store.
-        store: StoreId,
-        /// The chunk.
-        handle: ChunkHandle,
-        /// The epoch.
-        epoch: Epoch,
-    },
+    Corrupt { store: StoreId, handle: ChunkHandle, epoch: Epoch },
     /// The primary has paused writes, and the joining replica has every write that was ever acknowledged. The
     /// primary asks for a new epoch with this replica.
     Join {
-        /// The primary.
+        /// The sender, which is the chunk's primary.
         store: StoreId,
-        /// The chunk.
         handle: ChunkHandle,
-        /// The epoch.
         epoch: Epoch,
         /// The joining replica.
         replica: StoreId,
@@ -282,52 +250,37 @@ pub enum StoreRequest {
     },
     /// The primary is about to write to a chunk, and asks whether a snapshot needs its present content.
     Fork {
-        /// The primary.
+        /// The sender, which is the chunk's primary.
         store: StoreId,
-        /// The chunk.
         handle: ChunkHandle,
-        /// The epoch.
         epoch: Epoch,
     },
     /// The primary reports a replica that answers, but slows writes down.
     Slow {
-        /// The primary.
+        /// The sender, which is the chunk's primary.
         store: StoreId,
-        /// The chunk.
         handle: ChunkHandle,
-        /// The epoch.
         epoch: Epoch,
-        /// The replica, possibly the primary itself.
+        /// The slow replica, possibly the primary itself.
         suspect: StoreId,
     },
     /// All replicas have the fork durably, and nothing was written in the meantime.
     Forked {
-        /// The primary.
+        /// The sender, which is the chunk's primary.
         store: StoreId,
-        /// The chunk.
         handle: ChunkHandle,
-        /// The epoch.
         epoch: Epoch,
-        /// The fork.
+        /// The new chunk that the fork creates.
         to: ChunkHandle,
         /// Length of the fork in bytes.
         length: u64,
     },
     /// Renews a lease, and asks which chunks were truncated since the last heartbeat.
-    HeartbeatSince {
-        /// The same as in `Heartbeat`.
-        beat: StoreHeartbeat,
-        /// The truncations of which the store has heard.
-        heard: TruncationCursor,
-        /// What stores of earlier builds leave out.
-        late: Late<LateBeat>,
-    },
+    HeartbeatSince { beat: StoreHeartbeat, heard: TruncationCursor, late: Late<LateBeat> },
     /// The disk of a store is slow. With the answer `Done` the store goes out of service until its disk works
-    /// again. It is refused if the disks of too many others are slow, too.
+    /// again. It is refused if the disks of too many other stores are slow, too.
     Late {
-        /// The store.
         store: StoreId,
-        /// Its lease.
         session: SessionId,
         /// Age of the oldest unfinished disk operation, in milliseconds.
         ms: u64,
@@ -338,7 +291,7 @@ pub enum StoreRequest {
         uuid: u128,
         /// The chunks that follow the one named in `RequestChunks`.
         chunks: Vec<ReportedChunk>,
-        /// Whether there are no more.
+        /// Whether this is the last page.
         last: bool,
     },
     /// Location and version of a store, sent once after each start of its process. Masters accept it with
@@ -348,35 +301,30 @@ pub enum StoreRequest {
         uuid: u128,
         /// The incarnation of the store.
         incarnation: u64,
-        /// Location and version.
         details: StoreDetails,
     },
-    /// Asks whether the masters' log still contains the last entry of which a store has heard, and which
+    /// Asks whether the masters' log still contains the last entry that a store has seen, and which
     /// entry is the last one now. Masters answer it with `Feature::StoreDetails`.
     CheckLog {
-        /// The store.
         store: StoreId,
-        /// The entry, if the store has heard of one.
+        /// `None` if the store has not seen an entry yet.
         last_known: Option<LogEntry>,
     },
-    /// Like `HeartbeatSince`, and asks which callers the store shall serve. Chunkservers with a certificate
-    /// send it: masters that know certificates know this, too.
+    /// Like `HeartbeatSince`, and also requests the `AccessList`. Sent by chunkservers with a certificate;
+    /// all masters that support certificates accept it.
     HeartbeatAccess {
-        /// The same as in `Heartbeat`.
         beat: StoreHeartbeat,
-        /// The truncations of which the store has heard.
         heard: TruncationCursor,
-        /// The version of the list that the store has; 0 for none.
+        /// The version of the `AccessList` that the store has; 0 for none.
         access: u64,
-        /// The latest form of the list that it enforces (`ACCESS_LIST_FORM`).
+        /// The latest format of the access list that the store enforces (`ACCESS_LIST_FORM`).
         knows: u16,
-        /// The same as in `HeartbeatSince`.
         late: Late<LateBeat>,
     },
     /// A part of the latest list of callers that a chunkserver has received. It sends all parts of the list before
     /// its first `ReportChunks`: members that were removed before a recovery shall stay removed.
     ReportAccess {
-        /// The uuid of one of its stores.
+        /// The uuid of any store of the chunkserver.
         uuid: u128,
         /// The version of the list.
         version: u64,
@@ -384,27 +332,19 @@ pub enum StoreRequest {
         clients: Vec<ClientNumber>,
         /// Removed chunkservers, at most `REPORTED_MEMBERS_MAX`.
         removed: Vec<ServerId>,
-        /// Whether there are no more.
+        /// Whether this is the last page.
         last: bool,
     },
     /// The load of a store, sent every `FIGURES_MS`. Masters of earlier versions answer `BadBody`.
     Figures {
-        /// The store.
         store: StoreId,
-        /// Its lease.
         session: SessionId,
-        /// Its load.
         figures: StoreFigures,
         /// How much of the scrub's present pass is done, in thousandths.
         scrub_per_mille: Late<Option<u16>>,
     },
     /// Reads and writes that took long. Each is reported once. Masters of earlier versions answer `BadBody`.
-    SlowRequests {
-        /// The store.
-        store: StoreId,
-        /// The requests.
-        requests: Vec<SlowRequest>,
-    },
+    SlowRequests { store: StoreId, requests: Vec<SlowRequest> },
     /// Asks before each `Register` which position of its log a store has last reported. Masters of earlier versions
     /// answer `BadBody`.
     AskPosition {
@@ -414,9 +354,7 @@ pub enum StoreRequest {
     /// Reports how far the log of a store is durable. The masters record that from state machine version 10 on.
     /// Before, they answer `UnknownVersion` or `BadBody`.
     RecordPosition {
-        /// The store.
         store: StoreId,
-        /// Its lease.
         session: SessionId,
         /// Everything that the store has acknowledged is before this position of its log.
         position: u64,
@@ -433,24 +371,19 @@ pub enum StoreRequest {
         /// As in `Register`.
         dev_ino: (u64, u64),
     },
-    /// Reports how a store's part in a job has ended.
+    /// Reports the outcome of a store's task in an erasure coding job.
     Job {
-        /// The store.
         store: StoreId,
-        /// The chunk.
         handle: ChunkHandle,
-        /// The epoch that the part names.
+        /// The epoch from the `JobPart`, which identifies the job.
         epoch: Epoch,
-        /// The result.
         report: JobReport,
     },
-    /// The primary of a coded chunk asks for replicas, because a client wants to write.
+    /// The primary of a coded chunk requests its conversion back to replicas, because a client wants to write.
     Uncode {
-        /// The primary.
+        /// The sender, which is the chunk's primary.
         store: StoreId,
-        /// The chunk.
         handle: ChunkHandle,
-        /// The epoch.
         epoch: Epoch,
     },
     /// Like `ReportChunks`, for the strips, which follow all chunks. An earlier build would take them for whole chunks.
@@ -459,38 +392,34 @@ pub enum StoreRequest {
         uuid: u128,
         /// The strips that follow the handle named in `RequestChunks`.
         strips: Vec<ReportedStrip>,
-        /// What the store remembers of the cluster.
         cluster: RememberedCluster,
-        /// Whether there are no more.
+        /// Whether this is the last page.
         last: bool,
-        /// Those of these strips that the masters have removed from their chunks, and in which epochs.
+        /// The reported strips that the masters have removed from their chunks, each with the epoch of its
+        /// removal.
         removals: Late<Vec<ReplicaRemoval>>,
     },
     /// The primary has committed writes to a sealed chunk that their client may not report. The masters change the file's
     /// times with `Feature::Overwritten`. Masters of earlier builds answer `BadBody`.
     Overwritten {
-        /// The primary.
+        /// The sender, which is the chunk's primary.
         store: StoreId,
-        /// The chunk.
         handle: ChunkHandle,
     },
     /// Asks which replicas and strips the store should have. Masters of earlier builds answer `BadBody`.
     ListCopies {
-        /// The store.
         store: StoreId,
         /// The list begins after this chunk; `HOLE` comes before all others.
         after: ChunkHandle,
     },
     /// The label of a store, sent once under each lease. Masters accept it with `Feature::Tiers`.
     Label {
-        /// The store.
         store: StoreId,
-        /// Its label; empty if it has none.
+        /// Empty if the store has no label.
         label: String,
     },
 }
 
-/// The version of `Feature::Overwritten`.
 pub const OVERWRITTEN_RULES: u16 = crate::Feature::Overwritten.version();
 
 /// Master to chunkserver.
@@ -498,11 +427,8 @@ pub const OVERWRITTEN_RULES: u16 = crate::Feature::Overwritten.version();
 pub enum StoreReply {
     /// The store has a new lease.
     Registered {
-        /// The store's id.
         store: StoreId,
-        /// The server's id.
         server: ServerId,
-        /// The lease.
         session: SessionId,
         /// New chunks will get this handle or a later one.
         next_chunk: ChunkHandle,
@@ -513,43 +439,37 @@ pub enum StoreReply {
     Lapsed,
     /// Whether the primary must fork a chunk before it writes to it.
     Fork {
-        /// If so, the configuration of the fork. Its length is not known yet.
+        /// The configuration of the fork, or `None` if none is needed. The fork's length is not known yet.
         to: Option<ChunkConfig>,
         /// The answer holds for all snapshots up to this one.
         snapshot: u64,
     },
-    /// The configuration of a chunk.
     Config(ChunkConfig),
     /// The request was carried out.
     Done,
-    /// The request was refused.
     Refused {
-        /// The reason.
         refusal: Refusal,
         /// Address of the leader, if another master leads.
         leader: Option<String>,
     },
     /// The lease is renewed, and files may have been truncated.
     RenewedSince {
-        /// The same as in `Renewed`.
         renewal: Renewal,
-        /// The truncations of which the store has heard after this message.
+        /// The cursor for the store's next heartbeat.
         heard: TruncationCursor,
-        /// Truncated chunks of which the store has a replica, or was the primary. `None` means that it may be any of
-        /// them.
+        /// Truncated chunks of which the store has a replica, or was the primary. `None` means that any chunk may have been truncated.
         truncated: Option<Vec<ChunkHandle>>,
-        /// What stores of earlier builds do not get.
         late: Late<LateRenewal>,
     },
     /// The masters are being recovered and grant no leases yet. They ask which chunks the store has after
     /// this one. `None` means that the store has reported all.
     RequestChunks {
-        /// The chunk; `HOLE` comes before all others.
+        /// The last chunk received so far; `HOLE` starts from the beginning.
         after: Option<ChunkHandle>,
     },
     /// Answer to `CheckLog`.
     LogChecked {
-        /// Whether the masters lack the entry of which the store has heard. Then acknowledged changes are
+        /// Whether the masters lack the entry that the store has seen. Then acknowledged changes are
         /// lost.
         is_entry_missing: bool,
         /// The last applied entry, if there was one since the leading master started.
@@ -557,22 +477,19 @@ pub enum StoreReply {
     },
     /// Answer to `HeartbeatAccess`.
     RenewedAccess {
-        /// The same as in `Renewed`.
         renewal: Renewal,
-        /// The same as in `RenewedSince`.
+        /// The cursor for the store's next heartbeat.
         heard: TruncationCursor,
-        /// The same as in `RenewedSince`.
+        /// Truncated chunks, as in `RenewedSince`.
         truncated: Option<Vec<ChunkHandle>>,
-        /// Which callers the store serves from now on, if the store's version of the list is another one.
+        /// Which callers the store serves from now on, if the store's version of the list differs.
         access: Option<AccessList>,
-        /// The same as in `RenewedSince`.
         late: Late<LateRenewal>,
     },
     /// Answer to `AskPosition`: the recorded position, or 0 if there is none.
     Position(u64),
     /// Takes the place of `Config` for a coded chunk.
     Coded(CodedConfig),
-    /// Answer to `ListCopies`.
     Copies(CopyList),
 }
 

@@ -13,9 +13,7 @@ pub enum ClientChunk {
     /// A fragment of a write that follows; the payload contains the data. Each store forwards it along the
     /// chain.
     Push {
-        /// The write it belongs to.
         request: RequestId,
-        /// The chunk it is for.
         handle: ChunkHandle,
         /// Index of the fragment in the write.
         index: u16,
@@ -28,11 +26,9 @@ pub enum ClientChunk {
     },
     /// Writes fragments that were pushed before, or the data in the payload. Sent to the primary.
     Write {
-        /// Number of the request.
         request: RequestId,
         /// The client's lowest request that has not been answered.
         lowest: u64,
-        /// The chunk.
         handle: ChunkHandle,
         /// First byte in the chunk; `None` appends.
         offset: Option<u64>,
@@ -46,39 +42,28 @@ pub enum ClientChunk {
     },
     /// Reads a range; at most `PIECE_BYTES_MAX`.
     Read {
-        /// The chunk.
         handle: ChunkHandle,
-        /// First byte.
+        /// Byte offset in the chunk.
         offset: u64,
-        /// Bytes.
         len: u32,
-        /// Whether the answer may be as old as a lease is long.
+        /// Whether stale data is acceptable, up to the length of a store's lease.
         stale: bool,
     },
     /// The exact length of a chunk, from its primary.
-    Stat {
-        /// The chunk.
-        handle: ChunkHandle,
-    },
+    Stat { handle: ChunkHandle },
     /// Seals a chunk at its present length; sent to the primary.
-    Seal {
-        /// The chunk.
-        handle: ChunkHandle,
-    },
+    Seal { handle: ChunkHandle },
     /// Asks where a range lies in the store's files, for a client on the same host; at most
     /// `LOCATED_BYTES_MAX`.
     Locate {
-        /// The chunk.
         handle: ChunkHandle,
-        /// First byte.
+        /// Byte offset in the chunk.
         offset: u64,
-        /// Bytes.
         len: u32,
     },
     /// Forks a chunk at all its replicas. Sent to the primary, in the epoch that the masters named in their
     /// answer to `BeginClone`.
     Fork {
-        /// The chunk.
         handle: ChunkHandle,
         /// Configuration of the fork.
         to: ChunkConfig,
@@ -87,7 +72,6 @@ pub enum ClientChunk {
     /// masters for the remaining length, and from then on it admits no writes behind that. Answered like
     /// `Seal`.
     Truncated {
-        /// The chunk.
         handle: ChunkHandle,
         /// Whether a part of the chunk remains.
         within: bool,
@@ -95,11 +79,9 @@ pub enum ClientChunk {
     /// Reads whole blocks of the store's own strip of a coded chunk; at most `PIECE_BYTES_MAX`. Nothing is decoded, so a
     /// damaged or missing strip is refused with `Corrupt`.
     ReadStrip {
-        /// The chunk.
         handle: ChunkHandle,
         /// First byte in the strip.
         offset: u64,
-        /// Bytes.
         len: u32,
     },
 }
@@ -126,9 +108,8 @@ impl std::fmt::Debug for Capability {
 /// A request of a client that is limited to a directory.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct LimitedRequest {
-    /// For the chunk that the request names.
+    /// Grants access to the chunk in `request`.
     pub capability: Capability,
-    /// The request.
     pub request: ClientChunk,
 }
 
@@ -149,7 +130,7 @@ pub enum ClientChunkReply {
         len: u32,
         /// Sequence number of the write.
         serial: Serial,
-        /// Number of replicas that have it.
+        /// Number of replicas that have the write.
         replicas: u8,
     },
     /// The requested data as the payload, in fragments with their own checksums. It is shorter than requested
@@ -162,7 +143,6 @@ pub enum ClientChunkReply {
     Stat {
         /// Length of the committed data in bytes.
         length: u64,
-        /// The epoch.
         epoch: Epoch,
         /// Last committed sequence number.
         committed: Serial,
@@ -176,19 +156,18 @@ pub enum ClientChunkReply {
         /// Length in bytes.
         length: u64,
     },
-    /// The request was refused.
     Refused(Refusal),
     /// Where a range lies in the store's files. Valid as long as the validity table confirms it
     /// (`wire::local`). Parts of the range without a place are zeros.
     Located {
-        /// The lease in which this holds.
+        /// The locations are valid only under this lease of the store.
         session: SessionId,
         /// The validity token: the chunk's slot in the validity table shows it as long as the answer is
         /// valid.
         token: u64,
         /// Length of the part of the range that the answer covers, in bytes.
         len: u32,
-        /// Places of the data, by increasing offset.
+        /// Locations of the data on disk, by increasing offset.
         places: Vec<SegmentRange>,
     },
     /// All replicas have the fork.

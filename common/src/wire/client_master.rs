@@ -33,16 +33,13 @@ pub use ExpectedKind as Only;
 pub enum MasterRequest {
     /// Changes metadata. A repeated request is carried out only once.
     Mutate {
-        /// Number of the request.
         request: RequestId,
         /// The client's lowest request that has not been answered.
         lowest: u64,
-        /// The change.
         mutation: Mutation,
     },
     /// Attributes of a path.
     Stat {
-        /// The path.
         path: PathBytes,
     },
     /// A page of a directory, in byte order of the names.
@@ -56,7 +53,6 @@ pub enum MasterRequest {
     },
     /// A page of a file's chunks.
     Layout {
-        /// The file.
         file: FileId,
         /// Index of the first requested chunk.
         from: u32,
@@ -65,16 +61,14 @@ pub enum MasterRequest {
     },
     /// The configuration of a chunk.
     Config {
-        /// The chunk.
         handle: ChunkHandle,
         /// If it is not 0: return the chunk that contains the data as it was when this snapshot was taken.
         snapshot: u64,
     },
     /// Reports that the primary of a chunk does not answer.
     PrimarySilent {
-        /// The chunk.
         handle: ChunkHandle,
-        /// The epoch in which the client tried to reach it.
+        /// The epoch in which the client tried to reach the primary.
         epoch: Epoch,
     },
     /// All stores.
@@ -88,26 +82,20 @@ pub enum MasterRequest {
     },
     /// The effective policy of a directory or file.
     Policy {
-        /// The path.
         path: PathBytes,
     },
     /// The state of this master and of the cluster. Any master answers.
     Status,
     /// Adds a master (a learner first, then a voter).
     AddMaster {
-        /// Its id.
         id: u64,
-        /// Its address.
         addr: String,
     },
-    /// Removes a master.
     RemoveMaster {
-        /// Its id.
         id: u64,
     },
     /// Makes another master the leader.
     TransferLeader {
-        /// Its id.
         id: u64,
     },
     /// Under-replicated chunks: which repairs run, and which wait and why. The leader answers.
@@ -118,13 +106,11 @@ pub enum MasterRequest {
     Maintenance,
     /// Everything that the leader knows of a chunk.
     Explain {
-        /// The chunk.
         handle: ChunkHandle,
     },
     /// `cairn admin audit` has found a replica that differs from the others. The masters remove it and add a
     /// new one. The answer is the configuration.
     Condemn {
-        /// The chunk.
         handle: ChunkHandle,
         /// The epoch in which the difference was found.
         epoch: Epoch,
@@ -133,12 +119,10 @@ pub enum MasterRequest {
     },
     /// What would be lost if a store were declared lost. The leader answers.
     Loss {
-        /// The store.
         store: StoreId,
     },
     /// Usage and quota of a path, including everything below it.
     Usage {
-        /// The path.
         path: PathBytes,
     },
     /// A page of the snapshots, oldest first.
@@ -150,7 +134,6 @@ pub enum MasterRequest {
     },
     /// The extended attributes of a path.
     Xattrs {
-        /// The path.
         path: PathBytes,
     },
     /// Asks which of these files have no name (any more).
@@ -161,31 +144,27 @@ pub enum MasterRequest {
     /// Lookup with attributes. For a file the answer includes the last chunk, if that is open or the only
     /// one.
     Lookup {
-        /// The path.
         path: PathBytes,
     },
     /// Asks which lock delegations a client shall return. The answer comes as soon as there is one, or after
     /// `LOCK_WAIT_MS`. The request also renews the client's lock lease.
     Recalls {
-        /// The client.
         holder: ClientId,
     },
     /// Asks which lock prevents a client from getting a range. The masters recall delegations that may be
     /// unused, and wait up to `LOCK_WAIT_MS` for them. Then they answer `Recalled`, and the client asks
     /// again.
     LockConflict {
-        /// The client.
         holder: ClientId,
         /// The file and the kind of lock.
         of: Lockable,
-        /// The range.
         range: LockRange,
-        /// Wait also for locks that are in use, in the order of arrival.
+        /// Whether to queue (first come, first served) for locks that are in use, too.
         patient: bool,
     },
     /// A page of all lock delegations.
     Locks {
-        /// Begin after this one.
+        /// Pagination cursor: the last item of the previous page.
         after: Option<(Lockable, ClientId)>,
         /// Maximum number of entries; a master may return fewer.
         limit: u32,
@@ -223,9 +202,8 @@ pub enum MasterRequest {
     Identify,
     /// Changes the group of masters. The leader answers.
     ChangeMasters {
-        /// The change.
         change: MasterChange,
-        /// Carry it out even if no majority of live masters remains, or if the master at a new address does
+        /// Apply the change even if no majority of live masters remains, or if the master at a new address does
         /// not answer.
         force: bool,
     },
@@ -235,17 +213,14 @@ pub enum MasterRequest {
     /// What would be lost if a store were declared lost, counting only the other stores that are live. The
     /// leader answers.
     Remaining {
-        /// The store.
         store: StoreId,
     },
     /// Total and free space for a directory.
     Space {
-        /// The path.
         path: PathBytes,
     },
     /// Files that other clients have changed. Masters of earlier versions answer `BadBody`.
     ChangedByOthers {
-        /// The client that asks.
         client: ClientId,
         /// Report changes after this log time: `ChangedFiles::until_ns` of the last answer, or 0.
         since_ns: u64,
@@ -255,7 +230,7 @@ pub enum MasterRequest {
     /// The problems of the cluster, and what to do about them. A limited client gets no names of items. A new
     /// leader answers within a second of its election. Masters of earlier versions answer `BadBody`.
     HealthReport,
-    /// The load of all stores within the last hour, as far as the leading master has led. Masters of earlier
+    /// The load of all stores within the last hour, or since the leader's election if that is later. Masters of earlier
     /// versions answer `BadBody`.
     Figures {
         /// Only reports that are older than this, in milliseconds. An answer has at most
@@ -270,13 +245,11 @@ pub enum MasterRequest {
     /// Asks which delegations of directories a client shall return. The answer comes as soon as there is one, or
     /// after `LOCK_WAIT_MS`. The request also renews the client's delegations.
     DelegationRecalls {
-        /// The client.
         holder: ClientId,
     },
-    /// A request about names by a client that holds delegations. Without this, the masters would recall them from the
-    /// client for its own request.
+    /// Wraps a namespace read by a client that holds directory delegations, so that the masters do not recall
+    /// the client's own delegations to serve it.
     As {
-        /// The client.
         holder: ClientId,
         /// The encoded request: one of those that `is_about_names` selects.
         request: Vec<u8>,
@@ -286,11 +259,11 @@ pub enum MasterRequest {
     HasSpace,
     /// A message about the cache of a mount. Masters of earlier versions answer `BadBody`.
     Cache(CacheRequest),
-    /// A request of a mount with a cache. Masters that have granted it a lease know this.
+    /// A request from a mount that caches metadata. Any master that has granted a cache lease supports it.
     Cached(CachedRequest),
     /// A page of keys. Masters that do not know `Feature::Objects` answer `BadBody`.
     ListObjects(ListObjects),
-    /// All that is needed to read an object. The same holds for it.
+    /// The metadata needed to read an object. Masters that do not know `Feature::Objects` answer `BadBody`.
     StatObject(StatObject),
     /// A page of the directories that have a quota, in order of their ids. Masters of earlier versions answer
     /// `BadBody`.
@@ -311,7 +284,7 @@ pub enum MasterRequest {
     /// A page of the directories that have an entry `UPLOADS`, in order of their ids. The answer is
     /// `ObjectReply::Buckets`. Masters of earlier versions answer `BadBody`.
     BucketsWithUploads {
-        /// Only those below this directory, at any depth.
+        /// Only directories below this directory, at any depth.
         below: BucketRef,
         /// Begin after this directory; 0 requests the first page.
         after: FileId,
@@ -320,10 +293,9 @@ pub enum MasterRequest {
     Time,
     /// The erasure policy of a path, and what is coded in the cluster. Masters of earlier versions answer `BadBody`.
     Erasure {
-        /// The path.
         path: Vec<u8>,
     },
-    /// A page of the accounts, in the order of `Quotas`. Masters of earlier versions answer `BadBody`.
+    /// A page of the space usage by category for each quota, in the order of `Quotas`. Masters of earlier versions answer `BadBody`.
     Accounts {
         /// Begin after this directory; 0 requests the first page.
         after: FileId,
@@ -333,18 +305,16 @@ pub enum MasterRequest {
     /// Whether a range of a file could be filled with data now. The answer is `Done`, or a refusal with `QuotaExceeded`
     /// or `DiskFull`. Nothing is reserved. Masters of earlier versions answer `BadBody`.
     RoomFor {
-        /// The file.
         file: FileId,
-        /// Its length as the client knows it, which can be more than was reported.
+        /// The file's length as the client knows it, which can exceed the reported length.
         length: u64,
         /// The offset of the range.
         start: u64,
-        /// The offset behind it.
+        /// The end of the range (exclusive).
         end: u64,
     },
     /// The cold policy of a path, and the labels of stores. Masters of earlier versions answer `BadBody`.
     Tiers {
-        /// The path.
         path: Vec<u8>,
     },
     /// A page of the events that the caller may see. Masters of earlier versions answer this and all that follow with
@@ -363,16 +333,18 @@ pub enum MasterRequest {
         /// Maximum number of entries; at most `LIST_PAGE_MAX`.
         limit: u32,
     },
-    /// The present paths of directories. The answer lacks deleted ones, and those for which it has no room.
+    /// The current paths of directories. The reply omits deleted directories, and paths that exceed its size
+    /// limit.
     Paths {
         /// At most `LIST_PAGE_MAX`.
         directories: Vec<FileId>,
     },
-    /// Asks whether the cluster can spare a master or chunkserver, and begins or ends its maintenance. The answer has one verdict.
+    /// Asks whether a master or chunkserver can be stopped safely, and optionally begins or ends its
+    /// maintenance. The reply has one `StopVerdict`.
     Stop {
         /// The server, which only an administrator may name. `None` stands for the caller.
         who: Option<Principal>,
-        /// What the caller wants.
+        /// Whether only to check, or to begin or end maintenance.
         wish: StopWish,
     },
     /// The verdicts on all masters and chunkservers that are in maintenance.
@@ -380,7 +352,8 @@ pub enum MasterRequest {
 }
 
 impl MasterRequest {
-    /// Whether the answer depends on names, which another client may have changed without sending that yet.
+    /// Whether this is a namespace read, whose result may depend on changes that a delegation holder has not
+    /// flushed yet.
     pub fn is_about_names(&self) -> bool {
         matches!(
             self,
@@ -393,10 +366,8 @@ impl MasterRequest {
     }
 }
 
-/// The version of `Feature::Backups`.
 pub const BACKUP_RULES: u16 = crate::Feature::Backups.version();
 
-/// The version of `Feature::Health`.
 pub const HEALTH_RULES: u16 = crate::Feature::Health.version();
 
 /// Maximum number of files in an answer to `ChangedByOthers`.
@@ -407,38 +378,31 @@ pub const CHANGED_FILES_MAX: usize = 4096;
 pub enum MasterReply {
     /// The request was carried out.
     Done,
-    /// Attributes.
     Attr(Attr),
     /// Attributes of a file or of whatever the path leads to, with a chunk if one was requested.
     AttrAndChunk {
-        /// Its attributes.
         attr: Attr,
-        /// Its last chunk.
+        /// The file's last chunk.
         chunk: Option<ChunkInfo>,
     },
-    /// A chunk.
     Chunk(ChunkInfo),
     /// A page of a directory.
     Entries {
-        /// The entries.
         entries: Vec<Entry>,
-        /// Whether there are more.
+        /// Whether another page follows.
         more: bool,
     },
     /// A page of chunks.
     Layout {
-        /// The chunks.
         chunks: Vec<ChunkInfo>,
         /// Total number of chunks of the file.
         count: u32,
     },
-    /// A configuration.
     Config(ChunkConfig),
     /// All stores, and the version of the table.
     Stores {
         /// Changes when the table does.
         version: u64,
-        /// The stores.
         stores: Vec<StoreInfo>,
     },
     /// A page of the trash.
@@ -449,83 +413,67 @@ pub enum MasterReply {
     Status(Status),
     /// Under-replicated chunks.
     Repairs {
-        /// Those with the fewest live replicas first, at most `REPAIR_ITEMS_MAX`.
+        /// The chunks with the fewest live replicas first, at most `REPAIR_ITEMS_MAX`.
         items: Vec<RepairItem>,
         /// Total number, as far as the leader has searched.
         count: u64,
     },
-    /// The request was refused.
     Refused {
-        /// The reason.
         code: Code,
         /// The object: a path, a chunk or a store.
         about: String,
         /// Address of the leader, if another master leads.
         leader: Option<String>,
     },
-    /// Servers that are being drained.
     Drains(Vec<DrainItem>),
     /// Servers in maintenance.
     Maintained(Vec<MaintenanceItem>),
-    /// Everything that the leader knows of a chunk.
     Explained(ChunkReport),
-    /// What would be lost if a store were declared lost.
     Lost(Loss),
-    /// Usage and quota of a path.
     Usage(Usage),
     /// A page of snapshots, or the new one.
     Snapshots(Vec<SnapshotInfo>),
     /// Extended attributes: names and values.
     Xattrs(Vec<(Vec<u8>, Vec<u8>)>),
-    /// Those of the requested files that have no name.
+    /// The requested files that have no name.
     Orphans(Vec<FileId>),
     /// All lock delegations of a client in a file.
     Claimed {
-        /// The ranges.
         ranges: LockRanges,
-        /// Whether this is the whole file, because no other client has locks in it.
+        /// Whether the delegation covers the whole file, because no other client has locks in it.
         wide: bool,
     },
     /// Files in which the client shall return lock delegations.
     Recalls(Vec<Lockable>),
     /// The lock that prevents a client from getting a range.
     LockConflict(Option<LockRange>),
-    /// Lock delegations.
     Locks {
-        /// A page.
         items: Vec<LockItem>,
-        /// Whether there are more.
+        /// Whether another page follows.
         more: bool,
     },
     /// Answer to `BeginClone`.
     Clone {
         /// The chunk to fork.
         of: ChunkConfig,
-        /// The fork.
+        /// The new chunk that the fork creates.
         to: ChunkConfig,
     },
     /// A page of a directory, in answer to `ListPlus`.
     EntriesPlus {
-        /// Its entries.
         entries: Vec<EntryPlus>,
-        /// Whether there are more.
+        /// Whether another page follows.
         more: bool,
     },
     /// The next part of a copy of the masters' state; empty after the last one.
     Backup(Vec<u8>),
     /// Location and version of stores, as far as these have reported them.
     StoreDetails(Vec<(StoreId, StoreDetails)>),
-    /// Identity of a master.
     Identity(MasterIdentity),
-    /// How many chunks have how many live replicas.
     Health(Health),
-    /// What would be lost if a store were declared lost, counting only live stores.
     Remaining(Remaining),
-    /// Total and free space for a directory.
     Space(Space),
-    /// Files that other clients have changed.
     ChangedByOthers(ChangedFiles),
-    /// Answer to `Access`.
     Access(AccessReply),
     /// Answer to a client that is limited to a directory, if the answer names chunks.
     Limited {
@@ -535,37 +483,29 @@ pub enum MasterReply {
         /// A capability for each replica of these chunks.
         capabilities: Vec<(ChunkHandle, StoreId, Capability)>,
     },
-    /// The problems of the cluster.
     HealthReport(HealthReport),
     /// The load of the stores.
     Figures(Vec<StoreHistory>),
-    /// The last requests that took long.
     SlowRequests(Vec<SlowRequest>),
-    /// Answer to a holder of delegations.
     Delegation(DelegationReply),
-    /// Answer to a message about the cache of a mount.
     Cache(CacheReply),
     /// Answer to `Cached`, unless this master does not lead.
     Cached(CachedReply),
-    /// Answer to a request about objects.
     Object(ObjectReply),
     /// A page of quotas; empty after the last one.
     Quotas(Vec<QuotaItem>),
     /// The version of a master's build, as `cairn --version` prints it.
     Version(String),
-    /// The scrubs of stores.
     Scrubs(Vec<StoreScrub>),
     /// The time by the clock of the leading master, in nanoseconds since 1970.
     Time(i64),
     /// The state of erasure coding.
     Erasure(super::erasure::ErasureReport),
-    /// A page of the accounts.
+    /// A page of the space usage by category.
     Accounts(super::space::AccountsPage),
-    /// The answer to `MasterRequest::Tiers`.
     Tiers(super::space::TierReport),
-    /// The files of a `Mutation::AdoptPolicy` that have further chunks.
+    /// The files of a `Mutation::AdoptPolicy` that have chunks left to process.
     Unfinished(Vec<FileId>),
-    /// A page of events.
     Events(EventPage),
     /// The minutes of which the load is known, each with its age in minutes.
     Minutes(Vec<(u32, Minute)>),
@@ -573,14 +513,12 @@ pub enum MasterReply {
     Clients(Vec<ClientLoad>),
     /// Entries of a directory, the largest first.
     Largest(Vec<super::space::SizedEntry>),
-    /// Directories with their paths.
     Paths(Vec<(FileId, PathBytes)>),
-    /// Whether the cluster can spare servers.
+    /// Whether each server can be stopped safely.
     Stops(Vec<StopVerdict>),
 }
 
 impl MasterReply {
-    /// A refusal.
     pub fn refused(code: Code, about: impl std::fmt::Display) -> MasterReply {
         let refusal = crate::Refusal::new(code, about);
         MasterReply::Refused { code, about: refusal.about, leader: None }
@@ -590,8 +528,8 @@ impl MasterReply {
 impl Message for MasterRequest {
     const KIND: Kind = Kind::MasterRequest;
 
-    /// A master must not write a part of a change to its log, or grant rights without a condition that it
-    /// cannot read.
+    /// Unknown trailing fields must not be ignored in mutations or access requests: the master would log an
+    /// incomplete change, or grant rights without a restriction.
     fn can_gain_fields(&self) -> bool {
         !matches!(self, MasterRequest::Mutate { .. } | MasterRequest::Access(_))
     }

@@ -8,22 +8,20 @@ use bincode::error::DecodeError;
 use bincode::{Decode, Encode};
 use std::collections::BTreeSet;
 
-/// The version of `Feature::Conditions`.
 pub const CONDITION_RULES: u16 = crate::Feature::Conditions.version();
 
 /// A change with a condition.
 #[derive(Clone, Debug, PartialEq, Eq, Encode)]
 pub struct Conditional {
-    /// What must hold.
     pub condition: Condition,
-    /// The change, which is not conditional itself.
+    /// Never a `Mutation::Conditional` itself.
     pub change: Box<Mutation>,
 }
 
 /// What must hold for a change to take effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Condition {
-    /// It enters the log before this time, in nanoseconds since 1970 by the clock of the leading master
+    /// The change enters the log before this time, in nanoseconds since 1970 by the clock of the leading master
     /// (`MasterRequest::Time`). Otherwise it is refused with `Busy`. For `PutObject`, `DeleteObjects`, `Publish`,
     /// `Rename`, `Replace` and `Unlink`.
     Before(i64),
@@ -38,7 +36,7 @@ pub struct EpochDigest(u64);
 
 impl FromIterator<(ChunkHandle, Epoch)> for EpochDigest {
     fn from_iter<I: IntoIterator<Item = (ChunkHandle, Epoch)>>(chunks: I) -> EpochDigest {
-        /// It is odd, so each step is reversible, and one other epoch always gives another hash.
+        /// An odd factor makes each step reversible, so changing a single epoch always changes the hash.
         const FACTOR: u64 = 0x9e37_79b9_7f4a_7c15;
         let numbers = chunks.into_iter().flat_map(|(handle, epoch)| [handle.0, epoch.0]);
         EpochDigest(numbers.fold(0, |hash: u64, number| (hash.rotate_left(23) ^ number).wrapping_mul(FACTOR)))
@@ -78,9 +76,10 @@ impl Mutation {
 impl<Context> Decode<Context> for Conditional {
     /// Refuses nested conditions before it decodes them: enough of them would overflow the stack.
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Conditional, DecodeError> {
-        /// The number of `Mutation::Conditional`.
+        /// The variant index of `Mutation::Conditional` on the wire.
         const CONDITIONAL: u8 = 46;
-        /// A greater first byte begins a longer form of a number, which could be the same one.
+        /// The largest one-byte varint. A greater first byte starts a longer varint, which could also encode
+        /// `CONDITIONAL`.
         const SHORT_MAX: u8 = 250;
         let condition = Decode::decode(decoder)?;
         if decoder.reader().peek_read(1).is_some_and(|next| next[0] == CONDITIONAL || next[0] > SHORT_MAX) {

@@ -6,16 +6,14 @@ use super::client_master::{Attr, ChunkInfo, Owner, Policy, SetTime};
 use crate::{ClientId, FileId};
 use bincode::{Decode, Encode};
 
-/// The version of `Feature::Delegations`.
 pub const DELEGATION_RULES: u16 = crate::Feature::Delegations.version();
-/// The version of `Feature::WideDelegations`.
 pub const WIDE_DELEGATION_RULES: u16 = crate::Feature::WideDelegations.version();
 /// A bit in the mode of `ChangeKind::Name`: no program writes to the file any more, so its last chunk is sealed at this
 /// length. Earlier versions ignore it.
 pub const NAME_SEALS: u32 = 1 << 31;
-/// A holder has at most this many changes that the masters do not know ...
+/// Maximum number of changes that a delegation holder has not flushed to the masters.
 pub const UNSENT_CHANGES_MAX: usize = 8192;
-/// ... and makes no further ones while its new files have this many bytes.
+/// A delegation holder defers no further changes while its unflushed new files have this many bytes.
 pub const UNSENT_BYTES_MAX: u64 = 128 << 20;
 /// Maximum number of changes in a batch.
 pub const BATCH_CHANGES_MAX: usize = 512;
@@ -49,17 +47,11 @@ pub enum DelegationRequest {
         name: String,
     },
     /// Requests the delegation of a directory. The answer is `DelegationReply::Delegated`.
-    Delegate {
-        /// The client.
-        holder: ClientId,
-        /// The directory.
-        directory: FileId,
-    },
+    Delegate { holder: ClientId, directory: FileId },
     /// Reserves inodes for files that programs will create. The answer is `DelegationReply::Reserved`.
     Reserve {
-        /// The client.
         holder: ClientId,
-        /// Number of inode numbers, at most `RESERVED_NUMBERS_MAX`.
+        /// How many inode numbers to reserve; at most `RESERVED_NUMBERS_MAX`.
         numbers: u32,
         /// Number of files with a first chunk, at most `RESERVED_FILES_MAX`. Those that get no name within an hour are
         /// deleted.
@@ -71,7 +63,6 @@ pub enum DelegationRequest {
     },
     /// Changes names in delegated directories, in this order, all or none. A repeated batch is carried out once.
     Batch {
-        /// The client.
         holder: ClientId,
         /// 1 for the client's first batch, then 1 more for each.
         number: u64,
@@ -80,27 +71,19 @@ pub enum DelegationRequest {
     },
     /// Returns delegations.
     Return {
-        /// The client.
         holder: ClientId,
         /// The directories, at most `RETURNED_MAX`.
         directories: Vec<FileId>,
-        /// Whether another client needs them. Then they are not delegated again for a while.
+        /// Whether the directories were recalled for another client. If so, they are not delegated again for
+        /// a while.
         recalled: bool,
     },
     /// Returns all delegations, and ends the registration.
-    End {
-        /// The client.
-        holder: ClientId,
-    },
-    /// Like `Delegate`, also below quotas that have room for all that a holder can have unsent. The answer is
-    /// `DelegationReply::DelegatedUnderQuota`. When a quota has less room, batches are answered with
-    /// `DelegationReply::Recalls`. It needs `Feature::WideDelegations`.
-    DelegateUnderQuota {
-        /// The client.
-        holder: ClientId,
-        /// The directory.
-        directory: FileId,
-    },
+    End { holder: ClientId },
+    /// Like `Delegate`, but also works under quotas with enough headroom for a holder's maximum of unflushed
+    /// changes. The reply is `DelegationReply::DelegatedUnderQuota`. Once the headroom is smaller, batches
+    /// are answered with `DelegationReply::Recalls`. Needs `Feature::WideDelegations`.
+    DelegateUnderQuota { holder: ClientId, directory: FileId },
 }
 
 impl DelegationRequest {
@@ -121,48 +104,36 @@ impl DelegationRequest {
 /// A name in a directory.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct Place {
-    /// The directory.
     pub directory: FileId,
-    /// The name.
     pub name: Vec<u8>,
 }
 
-/// A change of names or attributes by the holder of all directories that it concerns.
+/// A change of names or attributes by a client that holds the delegations of all affected directories.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Change {
-    /// When the program made it, in nanoseconds since 1970.
+    /// When the program made the change, in nanoseconds since 1970.
     pub time_ns: i64,
-    /// The change.
     pub kind: ChangeKind,
 }
 
-/// The kinds of a `Change`.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum ChangeKind {
     /// Creates a directory, a symlink or an empty file. The client gets the delegation of a new directory.
     Make {
-        /// A reserved number. Each must be greater than the one before it.
+        /// A reserved inode number. The holder must use these in increasing order.
         inode: FileId,
-        /// The new name.
         place: Place,
-        /// The new object.
         node: NewNode,
-        /// Permission bits.
         mode: u32,
-        /// Its owner.
         owner: Owner,
     },
     /// Gives a reserved file its name.
     Name {
-        /// The file.
         file: FileId,
-        /// The new name.
         place: Place,
         /// The length that all replicas have. The file can be longer, if a program is still writing it.
         length: u64,
-        /// Permission bits.
         mode: u32,
-        /// Its owner.
         owner: Owner,
         /// Access time, nanoseconds since 1970.
         atime_ns: i64,
@@ -171,15 +142,10 @@ pub enum ChangeKind {
         /// Time of the last change of its data or attributes, nanoseconds since 1970.
         ctime_ns: i64,
     },
-    /// Changes attributes.
     SetAttr {
-        /// The inode.
         inode: FileId,
-        /// Permission bits.
         mode: Option<u32>,
-        /// Owner.
         uid: Option<u32>,
-        /// Group.
         gid: Option<u32>,
         /// Time of the last access.
         atime: SetTime,
@@ -187,39 +153,21 @@ pub enum ChangeKind {
         mtime: SetTime,
     },
     /// Renames, and replaces a file or empty directory with the new name.
-    Rename {
-        /// The present name.
-        from: Place,
-        /// The new name.
-        to: Place,
-    },
+    Rename { from: Place, to: Place },
     /// Removes the name of a file or of an empty directory.
-    Unlink {
-        /// The name.
-        place: Place,
-    },
+    Unlink { place: Place },
     /// Deletes a reserved file that gets no name.
-    Discard {
-        /// The file.
-        file: FileId,
-    },
+    Discard { file: FileId },
     /// Gives a file another name in the directory that has all its names. It needs `Feature::WideDelegations`.
-    Link {
-        /// The file.
-        file: FileId,
-        /// The new name.
-        place: Place,
-    },
+    Link { file: FileId, place: Place },
 }
 
 /// An object that `ChangeKind::Make` creates.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum NewNode {
-    /// A directory.
     Directory,
     /// An empty file.
     File,
-    /// A symlink.
     Symlink {
         /// The path that the symlink contains.
         target: Vec<u8>,
@@ -227,7 +175,7 @@ pub enum NewNode {
 }
 
 impl Change {
-    /// The name that it adds, if any.
+    /// The directory entry that this change creates, if any.
     pub fn new_place(&self) -> Option<&Place> {
         match &self.kind {
             ChangeKind::Make { place, .. }
@@ -238,9 +186,9 @@ impl Change {
         }
     }
 
-    /// An upper bound for the length of its encoding, in bytes.
+    /// An upper bound for the length of the encoded change, in bytes.
     pub fn size(&self) -> usize {
-        /// All fields of fixed length.
+        /// Upper bound for all fixed-length fields together, in bytes.
         const FIXED: usize = 96;
         let names = match &self.kind {
             ChangeKind::Make { place, node: NewNode::Symlink { target }, .. } => {
@@ -262,14 +210,13 @@ impl Change {
 pub enum DelegationReply {
     /// The directory is delegated.
     Delegated {
-        /// Its attributes.
         attr: Attr,
         /// The policy in effect there, with all fields set.
         policy: Policy,
     },
     /// Reserved inodes.
     Reserved {
-        /// The first number. The others follow.
+        /// The first of the consecutive reserved inode numbers.
         first: FileId,
         /// The files, each with its first chunk.
         files: Vec<(FileId, ChunkInfo)>,
@@ -280,7 +227,6 @@ pub enum DelegationReply {
     Recalls(DirectoryRecalls),
     /// The directory is delegated.
     DelegatedUnderQuota {
-        /// Its attributes.
         attr: Attr,
         /// The policy in effect there, with all fields set.
         policy: Policy,
@@ -293,9 +239,8 @@ pub enum DelegationReply {
 /// Delegations that other clients need.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct DirectoryRecalls {
-    /// These directories.
     pub directories: Vec<FileId>,
-    /// Everything, because an operation concerns a whole tree.
+    /// Whether all delegations are recalled, because an operation affects a whole tree.
     pub all: bool,
 }
 

@@ -1,4 +1,4 @@
-//! What administrators set and learn about erasure coding.
+//! Erasure coding policies and status reports, for administrators.
 
 use crate::ErasureCode;
 use bincode::{Decode, Encode};
@@ -6,13 +6,13 @@ use bincode::{Decode, Encode};
 /// Whether the chunks of the files below a directory are coded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum ErasurePolicy {
-    /// They have replicas, and coded ones get replicas again.
+    /// Chunks are replicated, and coded chunks are converted back to replicas.
     Off,
-    /// They are coded when their file has not changed for some time.
+    /// Chunks are coded once their file has been unchanged for `after_ms`.
     On {
-        /// The code. Chunks that have another one keep it.
+        /// Chunks that already have a different code are not recoded.
         code: ErasureCode,
-        /// That time in milliseconds.
+        /// How long a file must be unchanged, in milliseconds.
         after_ms: u64,
     },
 }
@@ -22,7 +22,8 @@ pub enum ErasurePolicy {
 pub struct ErasureReport {
     /// The policy of the path, which it may inherit.
     pub policy: Option<ErasurePolicy>,
-    /// How many servers more there are than its code needs. They take the strips of a server that is lost.
+    /// Number of servers beyond those that the policy's code needs. Strips of a lost server are rebuilt on
+    /// them.
     pub spare_servers: u64,
     /// The number of directories with a policy.
     pub policies: u64,
@@ -38,18 +39,18 @@ pub struct ErasureReport {
 /// Sums over all coded chunks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct CodedTotals {
-    /// Their number.
+    /// The number of chunks.
     pub chunks: u64,
-    /// Their lengths in bytes.
+    /// Total length of the chunks' data.
     pub bytes: u64,
-    /// The bytes that their strips take.
+    /// Disk space of all strips, including parity.
     pub stored_bytes: u64,
-    /// The bytes that their replicas would take.
+    /// Disk space that the chunks would take if they were replicated.
     pub replicated_bytes: u64,
 }
 
 impl CodedTotals {
-    /// The bytes that the strips take less than replicas.
+    /// Disk space saved compared with replication.
     pub fn saved_bytes(&self) -> u64 {
         self.replicated_bytes.saturating_sub(self.stored_bytes)
     }
@@ -60,8 +61,8 @@ impl CodedTotals {
 pub struct WaitingChunks {
     /// The reason, in words.
     pub why: String,
-    /// Their number.
+    /// The number of chunks.
     pub chunks: u64,
-    /// Their lengths in bytes.
+    /// Total length of the chunks' data.
     pub bytes: u64,
 }

@@ -18,17 +18,17 @@ pub const FIGURES_SAMPLES_MAX: usize = 16_384;
 pub struct StoreFigures {
     /// Reads that were answered with data.
     pub reads: u64,
-    /// Bytes of that data.
+    /// Bytes returned by reads.
     pub read_bytes: u64,
     /// Writes that were committed, as primary or secondary.
     pub writes: u64,
-    /// Bytes of these writes.
+    /// Bytes of committed writes.
     pub written_bytes: u64,
     /// Reads by duration: the buckets of `metrics::TIME_BOUNDS_US`.
     pub read_us: [u64; BUCKETS],
     /// Writes by duration, counted by the primary.
     pub write_us: [u64; BUCKETS],
-    /// Age of the oldest disk operation in progress, in milliseconds. This is no counter.
+    /// Age of the oldest disk operation in progress, in milliseconds. A gauge, not a counter.
     pub disk_oldest_ms: u64,
     /// Bytes that were copied to this store for new replicas.
     pub copied_bytes: u64,
@@ -56,7 +56,6 @@ pub struct StoreScrub {
 /// The load of a store over time.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct StoreHistory {
-    /// The store.
     pub store: StoreId,
     /// The age of each report in milliseconds, and the report; latest first.
     pub samples: Vec<(u64, StoreFigures)>,
@@ -68,14 +67,10 @@ pub const DAY_MINUTES: u32 = 24 * 60;
 /// The load of all stores within a minute. A write counts at each replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Minute {
-    /// The number of reads.
     pub reads: u64,
-    /// The number of writes.
     pub writes: u64,
-    /// The bytes of the reads.
     pub read_bytes: u64,
-    /// The bytes of the writes.
     pub written_bytes: u64,
-    /// As in `Load::p99_us`.
+    /// 99th percentile of request latency; see `Load::p99_us`.
     pub p99_us: Option<u64>,
 }

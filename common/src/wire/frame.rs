@@ -3,7 +3,6 @@
 use crate::checksum::crc32c;
 use crate::{ClusterId, Code};
 
-/// Bytes of the header.
 pub const HEADER_BYTES: usize = 64;
 /// First bytes of every frame: "CRN1".
 pub const MAGIC: u32 = u32::from_le_bytes(*b"CRN1");
@@ -33,7 +32,6 @@ macro_rules! kinds {
         pub enum Kind { $(#[doc = $text] $name = $number,)* }
 
         impl Kind {
-            /// All kinds.
             pub const ALL: &'static [Kind] = &[$(Kind::$name,)*];
             /// The kind with this number, if any.
             pub fn from_number(number: u16) -> Option<Kind> {
@@ -75,7 +73,6 @@ const _: () = assert!(Kind::Peer.payload_bytes_max() == crate::limits::PIECE_BYT
 /// Header of a frame. `Header::decode` returns only verified ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// Type of the frame.
     pub kind: Kind,
     /// The cluster; 0 in a `Hello` whose sender does not know it yet.
     pub cluster: ClusterId,
@@ -83,7 +80,7 @@ pub struct Header {
     pub request: u64,
     /// The epoch of the chunk that the message is about, or 0.
     pub epoch: u64,
-    /// The last snapshot of which the sender knows. Its message comes after that snapshot.
+    /// Number of the latest snapshot that the sender knows of. The message is ordered after that snapshot.
     pub snapshot: u64,
     /// Length of the body in bytes.
     pub body_len: u32,
@@ -108,7 +105,6 @@ const HEADER_CRC_AT: usize = RESERVED_AT + 4;
 const _: () = assert!(HEADER_CRC_AT + 4 == HEADER_BYTES);
 
 impl Header {
-    /// The bytes of this header.
     pub fn encode(&self) -> [u8; HEADER_BYTES] {
         let mut out = [0; HEADER_BYTES];
         out[..4].copy_from_slice(&MAGIC.to_le_bytes());

@@ -47,7 +47,7 @@ pub struct Problem {
 }
 
 impl Problem {
-    /// Whether its items are known to be no names of files.
+    /// Whether `items` is known to contain no file names.
     pub fn names_no_files(&self) -> bool {
         let of_servers =
             ["STORE_", "DISK_", "MASTER", "RACK", "SPACE_", "SERVERS_", "SCRUB_", "CLOCKS_", "VERSIONS_"];
@@ -62,7 +62,7 @@ impl Problem {
 pub struct HealthReport {
     /// All problems, critical ones first.
     pub problems: Vec<Problem>,
-    /// Numbers of chunks: wanted replicas, live replicas, chunks.
+    /// A histogram of chunks, with rows of (configured replicas, live replicas, number of chunks).
     pub chunks: Vec<(u8, u8, u64)>,
     /// Bytes that clients can still store, with all replicas on different servers.
     pub usable_free: u64,

@@ -6,7 +6,6 @@ use bincode::enc::Encoder;
 use bincode::error::{DecodeError, EncodeError};
 use bincode::{BorrowDecode, Decode, Encode};
 
-/// The version of `Feature::LateFields`.
 pub const LATE_FIELDS_RULES: u16 = crate::Feature::LateFields.version();
 
 /// The last field of a frame's body, which earlier builds lack. The default is not sent, and a body that ends

@@ -25,21 +25,20 @@ pub const REQUEST_BYTES: usize = 16;
 pub const ANSWER_BYTES: usize = REQUEST_BYTES + 8;
 /// The first bytes of a request.
 const MAGIC: [u8; 8] = *b"CRNlocl1";
-/// The same for a request with a ticket.
+/// The first bytes of a request that carries a `FileTicket`.
 const TICKET_MAGIC: [u8; 8] = *b"CRNlocl2";
 /// Size of each half of a ticket in bytes.
 const HALF_BYTES: usize = 16;
 /// Size of a ticket in bytes.
 pub const TICKET_BYTES: usize = 2 * HALF_BYTES;
-/// Size in bytes of a request with a ticket: that without one, and the client's half.
+/// Size in bytes of a request with a ticket: a plain request followed by the client's half.
 pub const TICKET_REQUEST_BYTES: usize = REQUEST_BYTES + HALF_BYTES;
-/// Size in bytes of the response to it: that without a ticket, and the store's half.
+/// Size in bytes of a response with a ticket: a plain response followed by the store's half.
 pub const TICKET_ANSWER_BYTES: usize = ANSWER_BYTES + HALF_BYTES;
 
 const _: () = assert!(HEAD_BYTES as u64 <= SLOTS_AT);
 const _: () = assert!(SLOTS.is_power_of_two());
 
-/// The slot of a chunk.
 pub fn slot_of(handle: ChunkHandle) -> u32 {
     (handle.0 % SLOTS) as u32
 }
@@ -57,21 +56,19 @@ pub fn socket_name(cluster: ClusterId, store: StoreId) -> String {
 /// The head of the validity table: the store's lease, and its end on the host's boot-time clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Head {
-    /// The lease; 0 if there is none.
+    /// The store's lease; 0 if it has none.
     pub session: SessionId,
-    /// Its end.
     pub until: Time,
 }
 
 impl Head {
-    /// A checksum, so that a reader detects a head that is just being written.
+    /// Lets a reader detect a torn head, which the store is writing concurrently.
     fn mixed(self) -> u64 {
         let Head { session, until } = self;
         (session.0 ^ 0x9e37_79b9_7f4a_7c15).wrapping_mul(0xff51_afd7_ed55_8ccd)
             ^ until.0.wrapping_mul(0xc4ce_b9fe_1a85_ec53).rotate_left(31)
     }
 
-    /// The head as it is in the table.
     pub fn encode(self) -> [u8; HEAD_BYTES] {
         let mut out = [0; HEAD_BYTES];
         out[..8].copy_from_slice(&self.session.0.to_le_bytes());
@@ -80,7 +77,7 @@ impl Head {
         out
     }
 
-    /// The head in these bytes; `None` if it is just being written.
+    /// Returns `None` if the checksum does not match, as during a concurrent write.
     pub fn decode(bytes: &[u8; HEAD_BYTES]) -> Option<Head> {
         let at = |i: usize| u64::from_le_bytes(bytes[i..i + 8].try_into().expect("8 bytes"));
         let head = Head { session: SessionId(at(0)), until: Time(at(8)) };
@@ -91,13 +88,11 @@ impl Head {
 /// An update of the validity table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ValidityUpdate {
-    /// The lease.
     Head(Head),
     /// The validity token in a slot; 0 if there is none.
     Slot {
-        /// Number of the slot.
         slot: u32,
-        /// The token. A store never uses one twice, not even after a restart.
+        /// A store never reuses a token, not even after a restart.
         token: u64,
     },
 }
@@ -113,7 +108,6 @@ pub enum FileRequest {
 }
 
 impl FileRequest {
-    /// The bytes of the request.
     pub fn encode(self) -> [u8; REQUEST_BYTES] {
         let (kind, number) = match self {
             FileRequest::ValidityTable => (0u32, 0),
@@ -134,7 +128,6 @@ impl FileRequest {
         out
     }
 
-    /// The request in these bytes.
     pub fn decode(bytes: &[u8; REQUEST_BYTES]) -> Result<FileRequest, Code> {
         let at = |i: usize| u32::from_le_bytes(bytes[i..i + 4].try_into().expect("4 bytes"));
         match (bytes[..8] == MAGIC, at(8), at(12)) {
@@ -146,9 +139,9 @@ impl FileRequest {
     }
 }
 
-/// In a cluster with certificates, client and store recognize each other on the socket by this. A store makes it
-/// at random when its process starts, and sends it as the payload of `ClientChunkReply::Located`. Over the socket
-/// the client shows one half, and the store the other: any process of the host may listen there, or connect.
+/// A secret for mutual authentication on the unix socket in a cluster with certificates, since any local
+/// process could listen or connect there. A store generates it at startup and sends it as the payload of
+/// `ClientChunkReply::Located`. On the socket, the client presents one half and the store the other.
 #[derive(Clone, Copy)]
 pub struct FileTicket {
     client: [u8; HALF_BYTES],
@@ -156,7 +149,6 @@ pub struct FileTicket {
 }
 
 impl FileTicket {
-    /// The ticket in these bytes.
     pub fn new(bytes: [u8; TICKET_BYTES]) -> FileTicket {
         let (client, store) = bytes.split_at(HALF_BYTES);
         let half = |half: &[u8]| half.try_into().expect("16 bytes");
@@ -180,10 +172,10 @@ impl FileTicket {
         join(&answer, &self.store)
     }
 
-    /// The request in these bytes, if it contains the client's half.
+    /// Parses a request, and verifies the client's half of the ticket.
     pub fn decode(&self, bytes: &[u8; TICKET_REQUEST_BYTES]) -> Result<FileRequest, Code> {
         let (request, half) = bytes.split_at(REQUEST_BYTES);
-        // The time of the comparison must not tell how many bytes are right.
+        // Compare in constant time, so that timing does not leak the ticket.
         let differs = half.iter().zip(&self.client).fold(0, |differs, (a, b)| differs | (a ^ b));
         match (request[..8] == TICKET_MAGIC, differs) {
             (false, _) => Err(Code::BadFrame),
@@ -197,7 +189,7 @@ impl FileTicket {
     }
 }
 
-/// A request that says that a ticket follows.
+/// Encodes a request with `TICKET_MAGIC`, which announces that a ticket follows.
 fn marked(wanted: FileRequest) -> [u8; REQUEST_BYTES] {
     let mut request = wanted.encode();
     request[..8].copy_from_slice(&TICKET_MAGIC);

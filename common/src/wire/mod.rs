@@ -36,7 +36,7 @@ use std::net::SocketAddr;
 
 /// Memory that decoding one body may use, in bytes; more than any `Kind::body_bytes_max`.
 const DECODE_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// A stored value may use this much more memory for each of its bytes. No type expands further when it is decoded.
+/// Additional decoding memory allowed per encoded byte of a stored value. No type expands by a larger factor.
 const DECODE_BYTES_PER_BYTE: usize = 64;
 
 /// A message that a frame can carry in its body.
@@ -85,14 +85,14 @@ pub fn encoded_len<T: Encode>(value: &T) -> usize {
     size.bytes_written
 }
 
-/// Decodes a value that `to_vec` has encoded, whatever its size. Trailing bytes are refused. A wrong length in the
-/// bytes cannot take more memory than a right value of this size could.
+/// Decodes a value that `to_vec` has encoded, whatever its size. Trailing bytes are refused. A corrupt length field cannot allocate more memory than a valid value of this size could.
 pub fn from_slice<T: Decode<()>>(bytes: &[u8]) -> Result<T, Code> {
     let (value, is_all) = from_start(bytes, DECODE_BYTES_MAX + DECODE_BYTES_PER_BYTE * bytes.len())?;
     if is_all { Ok(value) } else { Err(Code::BadBody) }
 }
 
-/// The value with which `bytes` begin, if it needs at most this much memory, and whether nothing follows it.
+/// Decodes a value from the start of `bytes`, allocating at most `memory` bytes. Also returns whether all
+/// input was consumed.
 fn from_start<T: Decode<()>>(bytes: &[u8], memory: usize) -> Result<(T, bool), Code> {
     // bincode's limit is a constant, so all of it but `memory` is used up in advance.
     const LIMIT: usize = usize::MAX / 2;
@@ -155,11 +155,10 @@ pub enum Caller {
 /// First frame of a connection.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Hello {
-    /// The program that connects.
     pub caller: Caller,
-    /// Lowest protocol version that it supports.
+    /// Lowest protocol version that the caller supports.
     pub version_min: u16,
-    /// Highest protocol version that it supports.
+    /// Highest protocol version that the caller supports.
     pub version_max: u16,
 }
 
@@ -183,7 +182,7 @@ impl Message for Refusal {
 }
 
 impl Hello {
-    /// The first frame of this build.
+    /// A `Hello` with the protocol version of this build.
     pub fn new(caller: Caller) -> Hello {
         let version = frame::Version::CURRENT as u16;
         Hello { caller, version_min: version, version_max: version }
@@ -216,7 +215,7 @@ impl Piece {
         Piece { len: bytes.len() as u32, crcs: crate::checksum::slice_crcs(bytes) }
     }
 
-    /// Why the values are invalid, if so.
+    /// The refusal code if the length is out of range or does not match the number of checksums.
     pub fn invalid(&self) -> Option<Code> {
         let len = self.len as usize;
         let bad = len == 0 || len > PIECE_BYTES_MAX || self.crcs.len() != len.div_ceil(BLOCK_BYTES);
@@ -234,9 +233,7 @@ impl Piece {
 /// The configuration of a chunk, as the masters decided it.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ChunkConfig {
-    /// The chunk.
     pub handle: ChunkHandle,
-    /// Number of the configuration.
     pub epoch: Epoch,
     /// The replica that orders the writes.
     pub primary: StoreId,
@@ -259,7 +256,7 @@ impl ChunkConfig {
         (self.sealed.is_some() && self.members.len() == code.strips()).then_some(code)
     }
 
-    /// Why this is no valid configuration, if so.
+    /// The refusal code if the configuration is malformed.
     pub fn invalid(&self) -> Option<Code> {
         let few = 1..=crate::limits::REPLICATION_MAX as usize;
         let twice = (1..self.members.len()).any(|i| self.members[..i].contains(&self.members[i]));
@@ -277,22 +274,21 @@ impl ChunkConfig {
 /// A store, as listed in the masters' store table.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct StoreInfo {
-    /// The store.
     pub store: StoreId,
-    /// The chunkserver that serves it.
+    /// The chunkserver that serves the store.
     pub server: ServerId,
     /// The rack, which is the failure domain.
     pub rack: String,
-    /// Its data port.
+    /// Address of the store's data port.
     pub addr: SocketAddr,
-    /// Whether it has a lease.
+    /// Whether the store has a lease.
     pub up: bool,
-    /// Bytes that it may use in all.
+    /// Total bytes that the store may use.
     pub capacity: u64,
-    /// Bytes that it uses.
+    /// Bytes in use.
     pub used: u64,
-    /// Whether it is suspected to be faulty. Placement avoids it, although it is in service.
+    /// Whether the store is suspected to be faulty. Placement avoids it, although it is in service.
     pub doubted: bool,
-    /// Whether an administrator has declared it lost.
+    /// Whether an administrator has declared the store lost.
     pub given_up: bool,
 }

@@ -7,7 +7,6 @@ use crate::limits::NAME_BYTES_MAX;
 use crate::{ClientNumber, Code, FileId, Refusal, Secret};
 use bincode::{Decode, Encode};
 
-/// The version of `Feature::Objects`.
 pub const OBJECT_RULES: u16 = crate::Feature::Objects.version();
 
 /// Maximum length of a key.
@@ -25,7 +24,7 @@ pub const DELETIONS_MAX: usize = 250;
 /// Maximum number of files that `Source::Parts` leaves out.
 pub const LEFT_OUT_MAX: usize = 2000;
 
-/// The directory in a bucket that has one directory for each upload in parts. Listings skip it.
+/// The directory in a bucket that has one directory for each multipart upload. Listings skip it.
 pub const UPLOADS: &str = ".cairn-uploads";
 
 /// The extended attribute of an upload's directory that has the key of its object.
@@ -34,23 +33,23 @@ pub const UPLOAD_KEY_XATTR: &[u8] = b"user.s3.upload-key";
 /// Names and values of extended attributes.
 pub type Attributes = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// The directory at which keys begin, and on whose behalf they are used.
+/// A bucket's directory, and the S3 key on whose behalf it is accessed.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct BucketRef {
     /// The directory. Requests never create or remove it, and are refused with `NoBucket` if it is missing.
     pub path: PathBytes,
-    /// The S3 key for which a gateway asks. Its directory and rights apply in addition to those of the gateway.
+    /// The S3 key on whose behalf a gateway acts. Its directory and rights apply in addition to those of the gateway.
     pub s3_key: Option<ClientNumber>,
 }
 
-/// One state of a file. Each change of its data or attributes makes another one.
+/// Identifies a state of a file. Each change of its data or attributes yields a new version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Version {
     /// The file.
     pub file: FileId,
-    /// Its change time, in nanoseconds since 1970.
+    /// The file's change time, in nanoseconds since 1970.
     pub ctime_ns: i64,
-    /// Its length in bytes; 0 for a directory. The masters know only what was reported of an open chunk.
+    /// Length in bytes; 0 for a directory. For an open chunk, the masters know only the last reported length.
     pub length: u64,
 }
 
@@ -65,10 +64,10 @@ impl Version {
     }
 }
 
-/// What a key must be for a change to be made. Otherwise it is refused with `ConditionFailed`.
+/// A precondition on the current object of a key. If it fails, the change is refused with `ConditionFailed`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub enum Condition {
-    /// Anything.
+    /// No restriction.
     #[default]
     Any,
     /// There is no object with this key.
@@ -93,7 +92,7 @@ pub enum Crc {
 pub struct ContentTag {
     /// MD5 of the data, or of the MD5s of its parts.
     pub md5: [u8; 16],
-    /// Number of parts; 0 if it was put in one piece.
+    /// Number of parts of a multipart upload; 0 for a single put.
     pub parts: u16,
     /// Checksum of all data.
     pub crc: Crc,
@@ -104,18 +103,17 @@ pub struct ContentTag {
 pub enum Source {
     /// A file of `CreateUnnamed`, whose data is durable.
     File {
-        /// The file.
         file: FileId,
-        /// Its length in bytes.
+        /// Length in bytes.
         length: u64,
     },
     /// No data. With a key that ends with `/`, this is a directory, which stays until that key is deleted.
     Empty,
-    /// The object that has the key now. It keeps its data and tag, and gets the attributes and a new time.
+    /// The key's current object. It keeps its data and tag, and gets the new attributes and a new time.
     Present,
-    /// The object with another key of the bucket, which loses that key. It keeps its tag and attributes.
+    /// Renames another object of the bucket, which keeps its tag and attributes.
     Moved {
-        /// The other key.
+        /// The object's old key.
         from: Vec<u8>,
     },
     /// The files of an upload, in the order of their names. Their chunks become one file, and the upload's directory
@@ -133,43 +131,34 @@ pub enum Source {
     CopiedParts {
         /// The name of the upload's directory in `UPLOADS`.
         upload: Vec<u8>,
-        /// The file.
         file: FileId,
-        /// Its length in bytes.
+        /// Length in bytes.
         length: u64,
     },
 }
 
-/// Gives a key its object. Missing directories are created, and go with their last key. The answer is
-/// `ObjectReply::Put`.
+/// Creates or replaces an object. Missing directories are created, and removed again with their last key. The
+/// reply is `ObjectReply::Put`.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct PutObject {
-    /// The bucket.
     pub bucket: BucketRef,
-    /// The key.
     pub key: Vec<u8>,
-    /// The data.
     pub source: Source,
-    /// What the key must be now.
+    /// Precondition on the key's current object.
     pub condition: Condition,
     /// Digests of the data.
     pub tag: Option<ContentTag>,
-    /// Extended attributes, whose names begin with `user.s3.`. They replace all others with that beginning.
+    /// Extended attributes, whose names begin with `user.s3.`. They replace all existing attributes with that prefix.
     pub attributes: Attributes,
     /// Whether a replaced object goes into the trash.
     pub trash: bool,
 }
 
-/// One thing to delete.
+/// One item of a `DeleteObjects`.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Deletion {
     /// An object. A missing one is no error, unless the condition needs it.
-    Key {
-        /// Its key.
-        key: Vec<u8>,
-        /// What it must be now.
-        condition: Condition,
-    },
+    Key { key: Vec<u8>, condition: Condition },
     /// A file of `CreateUnnamed`, if it still has no name. The bucket need not exist.
     Unnamed(FileId),
     /// The directory of this name in `UPLOADS`, with its files. Refused with `NoUpload` if it is missing.
@@ -181,7 +170,6 @@ pub enum Deletion {
 /// Deletes objects, each with a result of its own. The answer is `ObjectReply::Deleted`.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct DeleteObjects {
-    /// The bucket.
     pub bucket: BucketRef,
     /// At most `DELETIONS_MAX`.
     pub deletions: Vec<Deletion>,
@@ -192,7 +180,6 @@ pub struct DeleteObjects {
 /// Requests a page of keys, in the order of their bytes. The answer is `ObjectReply::Page`.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ListObjects {
-    /// The bucket.
     pub bucket: BucketRef,
     /// Only keys that begin with this.
     pub prefix: Vec<u8>,
@@ -207,29 +194,29 @@ pub struct ListObjects {
 /// Requests all that is needed to read an object. The answer is `ObjectReply::Object`.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct StatObject {
-    /// The bucket.
     pub bucket: BucketRef,
-    /// The key. An empty one names the bucket, which an S3 key also sees if its own directory is below it.
+    /// An empty key names the bucket itself. An S3 key that is limited to a subdirectory may stat the bucket,
+    /// too.
     pub key: Vec<u8>,
     /// Refuse with `NoRight` if the key may not be written, whether it exists or not.
     pub to_write: bool,
 }
 
-/// What a listing says about an object.
+/// The metadata of an object in a listing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ObjectInfo {
-    /// Its version, with its length.
+    /// Includes the object's length.
     pub version: Version,
-    /// Its modification time, in nanoseconds since 1970.
+    /// Modification time, in nanoseconds since 1970.
     pub mtime_ns: i64,
-    /// Digests of its data, if it was put with them and has not changed.
+    /// Digests of the data, if the object was put with them and has not changed since.
     pub tag: Option<ContentTag>,
 }
 
 /// An item of a listing.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Listed {
-    /// The whole key. That of a directory ends with `/`.
+    /// The full key. A directory's key ends with `/`.
     pub key: String,
     /// Whether this is a directory that a delimited listing has not entered.
     pub is_prefix: bool,
@@ -240,7 +227,7 @@ pub struct Listed {
 /// A page of a listing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct ObjectPage {
-    /// The items. There can be none although more follow.
+    /// Can be empty even if more pages follow.
     pub items: Vec<Listed>,
     /// `after` of the next request; `None` at the end.
     pub next: Option<Vec<u8>>,
@@ -249,11 +236,10 @@ pub struct ObjectPage {
 /// A listed file whose last chunk is open. Only the primary of that chunk knows its length.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct OpenItem {
-    /// Its index in `ObjectPage::items`.
+    /// The file's index in `ObjectPage::items`.
     pub index: u32,
-    /// Its attributes.
     pub attr: Attr,
-    /// Its last chunk, unless the file is in a snapshot.
+    /// The file's last chunk, unless the file is in a snapshot.
     pub chunk: Option<ChunkInfo>,
 }
 
@@ -262,11 +248,11 @@ pub struct OpenItem {
 pub struct Object {
     /// What a listing says about it.
     pub info: ObjectInfo,
-    /// Its extended attributes whose names begin with `user.s3.`.
+    /// The extended attributes whose names begin with `user.s3.`.
     pub attributes: Attributes,
     /// The attributes of the file or directory.
     pub attr: Attr,
-    /// Its last chunk, if that is open or the only one.
+    /// The file's last chunk, if it is open or the only chunk.
     pub chunk: Option<ChunkInfo>,
 }
 
@@ -279,9 +265,8 @@ pub enum ObjectReply {
     Deleted(Vec<Option<Code>>),
     /// A page of a listing.
     Page(ObjectPage),
-    /// An object.
     Object(Box<Object>),
-    /// A page of a listing, and those of its files that can be longer than it says.
+    /// A page of a listing, and the listed files that have an open chunk and so may be longer than listed.
     PagePlus(ObjectPage, Vec<OpenItem>),
     /// Directories with uploads. The last page is empty.
     Buckets(Vec<FileId>),
@@ -290,15 +275,15 @@ pub enum ObjectReply {
 /// An S3 key, as gateways get it.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct S3Key {
-    /// Its number among the clients.
+    /// S3 keys share their numbering with clients that have certificates.
     pub client: ClientNumber,
-    /// Its name, for logs.
+    /// The key's name, for logs.
     pub name: String,
     /// The access key ID.
     pub id: String,
     /// The secret access key.
     pub secret: Secret,
-    /// Whether it may change objects.
+    /// Whether the key may change objects.
     pub write: bool,
 }
 

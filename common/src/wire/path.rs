@@ -13,7 +13,7 @@ pub type PathBytes = Vec<u8>;
 /// A parsed path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Route<'a> {
-    /// The inode at which it begins.
+    /// The inode at which the path begins.
     pub from: FileId,
     /// The names, none of them empty, `.` or `..`.
     pub names: Vec<&'a [u8]>,

@@ -30,7 +30,7 @@ pub enum FileKind {
 pub struct Attr {
     /// The inode.
     pub file: FileId,
-    /// Its type.
+    /// The type of the inode.
     pub kind: FileKind,
     /// Permission bits.
     pub mode: u32,
@@ -82,8 +82,8 @@ impl Attr {
     }
 }
 
-/// The least shift of a modification time, and the number of different ones. The masters advance the real time in steps of 1 ns,
-/// so a smaller shift could equal it later.
+/// The minimum shift of a modification time, and also the number of distinct shifts. The masters advance the
+/// real time in steps of 1 ns, so it could catch up with a smaller shift.
 const SHIFT_NS_MIN: u32 = 1 << 20;
 /// From this bit on, `Attr::device` of a file contains the shift of its modification time, in nanoseconds.
 const SHIFT_FIRST_BIT: u32 = 11;
@@ -93,20 +93,18 @@ const SHIFT_FIRST_BIT: u32 = 11;
 pub struct Entry {
     /// The name.
     pub name: Vec<u8>,
-    /// Its attributes.
+    /// The attributes of the inode.
     pub attr: Attr,
 }
 
 /// An entry of a directory with the result of its lookup.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct EntryPlus {
-    /// The name.
     pub name: Vec<u8>,
-    /// Its attributes.
     pub attr: Attr,
     /// For a file: its last chunk, if that is open or the only one.
     pub chunk: Option<ChunkInfo>,
-    /// Whether it has extended attributes.
+    /// Whether the inode has extended attributes.
     pub has_xattrs: bool,
 }
 
@@ -117,7 +115,7 @@ pub struct ChunkInfo {
     pub index: u32,
     /// Length in bytes: exact if the chunk is sealed, else as last reported.
     pub length: u64,
-    /// Its configuration; a hole has no replicas.
+    /// For a hole, the configuration has no replicas.
     pub config: ChunkConfig,
     /// Offset of the chunk in the file, in bytes.
     pub start: u64,
@@ -128,16 +126,16 @@ pub struct ChunkInfo {
 pub struct TrashEntry {
     /// The file.
     pub file: FileId,
-    /// The path that it had.
+    /// The file's path before its deletion.
     pub path: PathBytes,
     /// Time of deletion, in nanoseconds since 1970.
     pub deleted_ns: i64,
-    /// The same by the clock of the masters' log, which never goes back; in nanoseconds.
+    /// Time of deletion by the clock of the masters' log, which never goes back; in nanoseconds.
     pub log_ns: u64,
 }
 
 impl TrashEntry {
-    /// Its position in the trash, which is sorted by it.
+    /// The entry's sort key in the trash.
     pub fn key(&self) -> (u64, FileId) {
         (self.log_ns, self.file)
     }
@@ -230,8 +228,8 @@ pub struct LockItem {
     pub name: String,
     /// The ranges.
     pub ranges: LockRanges,
-    /// Whether this is the whole file only because no other client has asked for locks in it. Then it may be
-    /// unused.
+    /// Whether the whole file was delegated only because no other client wanted locks in it. Such a
+    /// delegation may be unused.
     pub wide: bool,
 }
 
@@ -240,9 +238,9 @@ pub struct LockItem {
 pub struct DrainItem {
     /// The server.
     pub server: ServerId,
-    /// Number of chunks of which it has a replica.
+    /// Number of chunks with a replica on this server.
     pub chunks: u64,
-    /// Number of outdated copies that it has not confirmed to have deleted.
+    /// Number of outdated copies whose deletion the server has not confirmed.
     pub copies: u64,
 }
 
@@ -257,9 +255,9 @@ pub struct RepairItem {
     pub want: u8,
     /// The joining replica, if any.
     pub target: Option<StoreId>,
-    /// How long the leader has known of it, in milliseconds.
+    /// How long the leader has known that the chunk is under-replicated, in milliseconds.
     pub ms: u64,
-    /// What its repair waits for; empty if nothing.
+    /// Why the repair is blocked; empty if it is not.
     pub why: String,
 }
 
@@ -270,30 +268,30 @@ pub struct MaintenanceItem {
     pub server: ServerId,
     /// Remaining time in milliseconds. 0 if it is over, and the server counts like any other again.
     pub left_ms: u64,
-    /// Number of chunks of which it has a replica.
+    /// Number of chunks with a replica on this server.
     pub chunks: u64,
-    /// Number of these chunks that would be unwritable or unreadable without it.
+    /// Number of chunks that would be unwritable or unreadable without this server.
     pub at_risk: u64,
 }
 
 /// Everything that the leader knows of a chunk.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ChunkReport {
-    /// Its present configuration. `wait_ms` is the time for which removed replicas may still serve reads.
+    /// The chunk's current configuration. `wait_ms` is the time for which removed replicas may still serve reads.
     pub config: ChunkConfig,
     /// Configured number of replicas.
     pub want: u8,
     /// Length in bytes, as far as the masters know.
     pub length: u64,
-    /// The file to which it belongs, or belonged.
+    /// The file to which the chunk belongs, or belonged.
     pub file: FileId,
     /// Path of that file; `None` if it has no name (any more).
     pub path: Option<PathBytes>,
-    /// If only snapshots need the chunk: the last of them.
+    /// If only snapshots need the chunk: the number of the latest such snapshot.
     pub kept: Option<u64>,
-    /// If it is a fork: the original chunk, and the last snapshot for which it was made.
+    /// If the chunk is a fork: the original chunk, and the last snapshot for which it was made.
     pub fork_of: Option<(ChunkHandle, u64)>,
-    /// Its forks, and the last snapshot for which each was made.
+    /// The chunk's forks, and the last snapshot for which each was made.
     pub forks: Vec<(ChunkHandle, u64)>,
     /// Replicas that will be removed, because their server is being drained or the chunk is being moved.
     pub leaving: Vec<StoreId>,
@@ -334,9 +332,9 @@ pub struct Usage {
 pub struct QuotaItem {
     /// The directory.
     pub directory: FileId,
-    /// Its present path.
+    /// The directory's current path.
     pub path: PathBytes,
-    /// Its usage and its limits.
+    /// The directory's usage and limits.
     pub usage: Usage,
 }
 
@@ -345,11 +343,11 @@ pub struct QuotaItem {
 pub struct Loss {
     /// Whether the store is in service. Then it cannot be declared lost.
     pub up: bool,
-    /// Number of chunks of which it has a replica.
+    /// Number of chunks with a replica on this store.
     pub chunks: u64,
-    /// Number of those of which only one other store has a replica.
+    /// Number of the store's chunks that have only one other replica.
     pub single: u64,
-    /// Number of those of which no other store has a replica. Their data would be lost.
+    /// Number of the store's chunks that have no other replica. Their data would be lost.
     pub lost: u64,
     /// Some of the lost chunks, at most `LOSS_ITEMS_MAX`.
     pub items: Vec<LossItem>,
@@ -362,7 +360,7 @@ pub struct Remaining {
     pub loss: Loss,
     /// Number of chunks without another live replica, some of whose stores may still return.
     pub unreadable: u64,
-    /// Stores with other replicas of these chunks that are not live.
+    /// The stores that are down and have other replicas of the affected chunks.
     pub down: Vec<StoreId>,
 }
 
@@ -381,7 +379,6 @@ pub const LOSS_ITEMS_MAX: usize = 100;
 /// A chunk that is lost.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct LossItem {
-    /// The chunk.
     pub handle: ChunkHandle,
     /// Path of its file; `None` if that has no name (any more).
     pub path: Option<PathBytes>,
@@ -401,9 +398,9 @@ pub struct SnapshotInfo {
     pub path: PathBytes,
     /// Name of the snapshot.
     pub name: Vec<u8>,
-    /// Time at which it was taken, in nanoseconds since 1970.
+    /// Time at which the snapshot was taken, in nanoseconds since 1970.
     pub taken_ns: i64,
-    /// Number of chunks that only snapshots need, and of these this one is the last.
+    /// Number of chunks that only snapshots need, and for which this is the latest such snapshot.
     pub chunks: u64,
     /// Size of these chunks in bytes.
     pub bytes: u64,

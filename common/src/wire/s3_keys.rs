@@ -4,7 +4,7 @@
 use crate::{ClientNumber, Code, FileId, Refusal, Secret};
 use bincode::{Decode, Encode};
 
-/// Maximum number of S3 keys. Each gateway fetches its ones every few seconds.
+/// Maximum number of S3 keys. Each gateway fetches its keys every few seconds.
 pub const S3_KEYS_MAX: usize = 10_000;
 
 /// Maximum number of S3 keys in one answer. With the longest names, IDs and secrets, they fit into 1 MiB.
@@ -16,34 +16,32 @@ const TEXT_BYTES_MAX: usize = 128;
 /// An S3 key that an administrator adds. If the request is repeated, the answer names the same client.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct NewS3Key {
-    /// Its name, which no other client has.
+    /// Unique among all clients.
     pub name: String,
     /// The access key ID, which no other S3 key has.
     pub id: String,
     /// The secret access key, as text.
     pub secret: Secret,
-    /// The directory to which it is limited; `FileId::ROOT` for the whole tree.
+    /// Access is limited to this directory; `FileId::ROOT` for the whole tree.
     pub root: FileId,
-    /// Whether it may change objects.
+    /// Whether the key may change objects.
     pub write: bool,
-    /// After this time, in milliseconds of the masters' clock, it may do nothing any more.
+    /// Time until access expires, in milliseconds of the masters' clock.
     pub ms: Option<u64>,
 }
 
 /// An S3 key, as administrators see it: without its secret.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct S3KeyItem {
-    /// Its number among the clients.
+    /// S3 keys share their numbering with clients that have certificates.
     pub client: ClientNumber,
-    /// Its name.
     pub name: String,
-    /// The access key ID.
     pub id: String,
-    /// The directory to which it is limited; `FileId::ROOT` for the whole tree.
+    /// Access is limited to this directory; `FileId::ROOT` for the whole tree.
     pub root: FileId,
-    /// Whether it may change objects.
+    /// Whether the key may change objects.
     pub write: bool,
-    /// Its remaining time, in milliseconds.
+    /// Time until the key expires, in milliseconds.
     pub ms: Option<u64>,
 }
 
@@ -57,7 +55,7 @@ impl NewS3Key {
         let fits = |text: &[u8], min| {
             (min..=TEXT_BYTES_MAX).contains(&text.len()) && text.iter().all(u8::is_ascii_graphic)
         };
-        // These separate the parts of an `Authorization` header.
+        // The forbidden characters separate the parts of an `Authorization` header.
         let why = if !fits(self.id.as_bytes(), 3) || self.id.contains(['/', ',', ':', '=']) {
             "an access key ID has 3 to 128 ASCII characters, without spaces and any of `/,:=`"
         } else if !fits(&self.secret.0, 8) {

@@ -1,29 +1,29 @@
-//! Requests that took long, as the servers remember them.
+//! The servers' records of slow requests.
 
 use crate::{ChunkHandle, FileId, RequestId, StoreId};
 use bincode::{Decode, Encode};
 
 /// A server remembers requests that take longer than this, in milliseconds.
 pub const SLOW_MS: u64 = 100;
-/// Number of such requests that a master remembers; later ones replace the oldest.
+/// Number of its own slow requests that a master keeps; the oldest is evicted first.
 pub const SLOW_KEPT: usize = 256;
-/// The same for requests that stores report, of all stores together.
+/// Number of slow requests reported by stores that a master keeps, over all stores.
 pub const SLOW_REPORTED_KEPT: usize = 4096;
 
 /// A request that took long. It contains no names of files.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct SlowRequest {
-    /// The store that has served it; `None` if the master that answers has done so.
+    /// The store that served the request; `None` if the replying master served it.
     pub store: Option<StoreId>,
     /// The kind of request. It is text, so that a client can show kinds that only later builds know.
     pub kind: String,
-    /// Its number, if it changes something: the same at all servers that took part.
+    /// The id of a mutating request, which is the same at all servers that took part.
     pub request: Option<RequestId>,
-    /// The file, if it names one that still exists.
+    /// The file that the request refers to, if it still exists.
     pub file: Option<FileId>,
-    /// The chunk, if it names one.
+    /// The chunk that the request refers to, if any.
     pub chunk: Option<ChunkHandle>,
-    /// How long ago it was answered, in milliseconds.
+    /// How long ago the request was answered, in milliseconds.
     pub ago_ms: u64,
     /// The steps in their order: what was done, and how long after the receipt of the request, in microseconds.
     /// The last one is the answer.
@@ -35,7 +35,7 @@ const TEXT_BYTES: usize = 64;
 const STEPS_MAX: usize = 16;
 
 impl SlowRequest {
-    /// Whether it is larger than masters accept: they keep thousands of them.
+    /// Whether this record exceeds the size that masters accept. They keep thousands of records.
     pub fn is_too_long(&self) -> bool {
         let steps = self.steps.iter().map(|(step, _)| step);
         self.steps.len() > STEPS_MAX || steps.chain([&self.kind]).any(|text| text.len() > TEXT_BYTES)

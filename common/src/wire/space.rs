@@ -1,12 +1,12 @@
-//! What administrators learn and set about space: whose bytes take it, and between which stores files move as they age.
+//! Space accounting and storage tiers: reports and policies for administrators.
 
 use super::path::PathBytes;
 use super::reply_types::{Quota, Usage};
 use crate::{FileId, StoreId};
 use bincode::{Decode, Encode};
 
-/// Bytes by their purpose. Each byte is in the first account that fits. Holes and extended attributes count, further
-/// replicas do not.
+/// Space usage in bytes, by category. Each byte counts in the first category that applies. Holes and extended
+/// attributes count; replication does not.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Accounts {
     /// Puts in progress, and the parts of uploads.
@@ -26,11 +26,11 @@ pub struct Accounts {
 pub struct QuotaAccounts {
     /// The directory.
     pub directory: FileId,
-    /// Its present path.
+    /// The directory's current path.
     pub path: PathBytes,
-    /// Its limits.
+    /// The directory's limits.
     pub quota: Quota,
-    /// Its accounts. `snapshots` has those of this directory and below, and is 0 for a limited client.
+    /// `snapshots` covers the snapshots of this directory and below, and is 0 for a limited client.
     pub accounts: Accounts,
 }
 
@@ -46,11 +46,9 @@ pub struct AccountsPage {
 /// An answer to `MasterRequest::Largest`.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct SizedEntry {
-    /// Its name.
     pub name: Vec<u8>,
-    /// Whether it is a directory.
     pub is_directory: bool,
-    /// Its size, with everything below it.
+    /// The entry's size, including everything below it.
     pub usage: Usage,
 }
 
@@ -62,9 +60,10 @@ pub const ADOPTED_CHUNKS_MAX: u32 = 64;
 /// Where the files below a directory go when their data has not changed for some time.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ColdPolicy {
-    /// The label of their stores. If it is empty, files stay where they are, whatever a directory above says.
+    /// The label of the stores for cold files. An empty label overrides any inherited policy, and files stay
+    /// where they are.
     pub label: String,
-    /// That time in milliseconds.
+    /// How long a file's data must be unchanged, in milliseconds.
     pub after_ms: u64,
 }
 

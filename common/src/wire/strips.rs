@@ -1,4 +1,4 @@
-//! What masters and stores tell each other about coded chunks. A *job* changes how a chunk is stored: from replicas to
+//! Messages of masters and stores about coded chunks. A *job* changes how a chunk is stored: from replicas to
 //! strips, from one store of a strip to another, or back to replicas. It begins in a new epoch, which identifies it.
 
 use super::chunk_chunk::LogPoint;
@@ -9,10 +9,9 @@ use crate::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX, PIECE_BYTES_MAX};
 use crate::{ChunkHandle, Code, Epoch, ErasureCode, Serial, StoreId};
 use bincode::{Decode, Encode};
 
-/// Describes all strips of one conversion. Each of them is stored with it, and it never changes.
+/// Immutable metadata that all strips of one conversion share. It is stored with each strip.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Label {
-    /// The code.
     pub code: ErasureCode,
     /// Length of the chunk when it was coded, in bytes.
     pub length: u32,
@@ -44,19 +43,16 @@ fn is_length(length: u32) -> bool {
 /// The configuration of a coded chunk. Stores never get it as a `ChunkConfig`: they would create empty replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct CodedConfig {
-    /// The chunk.
     pub handle: ChunkHandle,
-    /// Number of the configuration.
     pub epoch: Epoch,
-    /// The store that answers everything but reads.
+    /// The store that handles all requests other than reads.
     pub primary: StoreId,
     /// The store of each strip.
     pub stores: Vec<StoreId>,
-    /// The code.
     pub code: ErasureCode,
-    /// The label of the strips.
+    /// The epoch of the conversion to strips, which identifies their `Label`.
     pub label: Epoch,
-    /// The length in that label, in bytes.
+    /// Length of the chunk when it was coded, in bytes.
     pub coded_length: u32,
     /// The sealed length in bytes, which truncations reduce.
     pub length: u64,
@@ -75,23 +71,21 @@ impl CodedConfig {
     }
 }
 
-/// A store's part in a job. The masters repeat it with each renewal until it is done or the job ends.
+/// A store's task in an erasure coding job. The masters resend it with each lease renewal until it is done or
+/// the job ends.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct JobPart {
-    /// The chunk.
     pub handle: ChunkHandle,
-    /// Its present epoch.
+    /// The chunk's current epoch, which identifies the job.
     pub epoch: Epoch,
-    /// What the store does.
     pub role: JobRole,
 }
 
 /// What a store does in a job.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum JobRole {
-    /// The primary computes the strips for their stores, and asks for the switch.
+    /// The primary computes the strips for their stores, and then asks the masters to switch the chunk to strips.
     Convert {
-        /// The code.
         code: ErasureCode,
         /// The secondary that must compute the same label.
         witness: StoreId,
@@ -99,17 +93,13 @@ pub enum JobRole {
         are_built: bool,
     },
     /// A secondary computes the label from its own replica.
-    Witness {
-        /// The code.
-        code: ErasureCode,
-    },
+    Witness { code: ErasureCode },
     /// The store builds a strip or a replica.
     Build {
         /// The position of the strip; `None` for a replica.
         position: Option<u8>,
         /// The stores that the chunk will have after the job.
         stores: Vec<StoreId>,
-        /// Where the data comes from.
         source: BuildSource,
         /// Whether a writer waits, so that the copy rate does not apply.
         is_urgent: bool,
@@ -121,16 +111,16 @@ pub enum JobRole {
 /// Where the data for a new strip or replica comes from.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum BuildSource {
-    /// This primary computes it from its replica.
+    /// This primary computes the data from its replica.
     Primary(StoreId),
-    /// The present strips.
+    /// The data is decoded from the chunk's current strips.
     Strips(CodedConfig),
 }
 
 /// What a store reports of its part in a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub enum JobReport {
-    /// Its strip or replica is durable, and matches the label.
+    /// The store's strip or replica is durable, and matches the label.
     Built,
     /// The primary has paused writes, and the label names the chunk's last record. It asks for the switch to strips.
     /// `RepairVoid` is the only refusal after which that cannot happen any more.
@@ -147,7 +137,7 @@ pub enum JobReport {
 /// Why a job has ended without success.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub enum JobFailure {
-    /// The chunk was written to, or so recently that it remembers too many answers.
+    /// The chunk was written to during the job, or so recently that its reply cache is too large.
     Written,
     /// The strips would take more space than the replicas free: the chunk is sparse, or shares blocks with forks.
     NoSaving,
@@ -168,11 +158,10 @@ pub enum JobFailure {
 pub enum StripMessage {
     /// Requests whole blocks of a strip: from its store, or during a conversion from the primary.
     Read {
-        /// The strip.
         strip: ChunkHandle,
-        /// Its label.
+        /// The epoch of the conversion to strips, which identifies their `Label`.
         label: Epoch,
-        /// Number of the request.
+        /// Matches the reply to its request.
         nonce: u64,
         /// First byte in the strip.
         offset: u32,
@@ -181,7 +170,7 @@ pub enum StripMessage {
     },
     /// Answer to `Read`, with all requested bytes as the payload.
     Data {
-        /// Number of the request.
+        /// Matches the reply to its request.
         nonce: u64,
         /// The position of the strip.
         position: u8,
@@ -190,16 +179,13 @@ pub enum StripMessage {
     },
     /// Requests a label. A store that does not have it, or not yet, gives no answer.
     AskLabel {
-        /// The chunk.
         handle: ChunkHandle,
-        /// The label.
+        /// The epoch of the conversion to strips, which identifies their `Label`.
         label: Epoch,
     },
-    /// Answer to `AskLabel`. The payload contains the chunk's remembered answers, encoded as a list of `Answers`.
+    /// Answer to `AskLabel`. The payload contains the chunk's cached replies, encoded as a list of `Answers`.
     Label {
-        /// The chunk.
         handle: ChunkHandle,
-        /// The label.
         label: Label,
         /// Checksums of the payload.
         answers: Piece,
@@ -231,28 +217,26 @@ impl StripMessage {
     }
 }
 
-/// What a store with strips remembers of the cluster, for masters that are being recovered. Replicas tell the same by
-/// their configurations.
+/// Cluster state that a store with strips reports to masters that are being recovered. For replicas, the
+/// chunk configurations carry this information.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct RememberedCluster {
     /// The generation of the masters that gave the store its last lease.
     pub generation: u16,
-    /// The stores that were not declared lost then.
+    /// The stores that had not been declared lost at the time of the last lease.
     pub stores: Vec<StoreId>,
 }
 
 /// A strip on a store, as it is reported to masters that are being recovered.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ReportedStrip {
-    /// The strip.
     pub strip: ChunkHandle,
-    /// The epoch of the job that has built it.
+    /// The epoch of the job that built the strip.
     pub built: Epoch,
-    /// The code.
     pub code: ErasureCode,
-    /// Its label.
+    /// The epoch of the conversion to strips, which identifies their `Label`.
     pub label: Epoch,
-    /// The length in that label, in bytes.
+    /// Length of the chunk when it was coded, in bytes.
     pub length: u32,
 }
 
@@ -262,7 +246,7 @@ impl ReportedStrip {
         self.strip.position().is_some_and(|position| position < self.code.strips()) && is_length(self.length)
     }
 
-    /// The removal of this strip from its chunk, if the tombstone that its store has for it records one.
+    /// The strip's removal from its chunk, if the store's tombstone is newer than the strip.
     pub fn removal(&self, tombstone: Epoch) -> Option<ReplicaRemoval> {
         (self.built < tombstone).then_some(ReplicaRemoval {
             handle: self.strip,

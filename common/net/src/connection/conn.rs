@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::io::BufReader;
 use tokio::sync::{mpsc, oneshot};
 
-/// Frames that can wait to be written to a connection. If there are more, their callers wait.
+/// Capacity of a connection's send queue. Senders wait while it is full.
 const QUEUE_FRAMES: usize = 1024;
 
 fn late(addr: &str, limit: Duration) -> NetError {
@@ -27,8 +27,8 @@ fn late(addr: &str, limit: Duration) -> NetError {
 
 /// The payload of a frame, in parts.
 pub type Payload = Vec<Bytes>;
-/// Unanswered requests: the caller that waits for each, and the progress that its answer will count for, even
-/// if the caller has given up by then.
+/// In-flight requests by number: the channel for the reply, and a `Progress` that the reply updates even if
+/// the caller has timed out.
 type Pending = Mutex<Option<HashMap<u64, (oneshot::Sender<Frame>, Option<Progress>)>>>;
 
 struct ConnState {
@@ -36,19 +36,19 @@ struct ConnState {
     cluster: ClusterId,
     identity: PeerIdentity,
     is_near: bool,
-    /// The caller's credential when it connected.
+    /// The credential that the caller had when it connected.
     shown: Option<Arc<Credential>>,
     next: AtomicU64,
     /// `None` once the connection is gone.
     pending: Pending,
     last_refusal: Mutex<Option<Refusal>>,
-    /// The last snapshot of which any connection of this caller has heard.
+    /// The latest snapshot number seen on any connection of this caller.
     snapshot: Arc<AtomicU64>,
     /// When data last arrived.
     heard: Progress,
-    /// When a request was last sent while no other one was waiting.
+    /// When the connection last went from idle to having a request in flight.
     asked: Progress,
-    /// `None` if the caller is a server.
+    /// `None` if the caller is a server, since only clients measure round trips.
     distance: Option<Distance>,
     out: Out,
 }
@@ -89,8 +89,8 @@ impl Conn {
         })
     }
 
-    /// Like `dial_as`, for a client. `floor` and all time limits of the connection's calls are those for a local network:
-    /// they grow with the round trip, which the connection measures.
+    /// Like `dial_as`, for a client. `floor` and the timeouts of later calls are minimums that suit a local
+    /// network. They grow with the measured round-trip time.
     pub fn dial_measuring<'a>(
         addr: &'a str,
         who: &'a Introduction,
@@ -156,15 +156,15 @@ impl Conn {
         self.shared.identity
     }
 
-    /// Whether the connection has no TLS, but a new one by these credentials would have it or at least try.
-    /// The caller then makes a new one for its next request, and leaves requests in progress to this one.
+    /// Whether this is a plaintext connection, although the credentials `now` call for TLS. The caller should
+    /// then reconnect for its next request, and let in-flight requests finish here.
     pub fn is_outdated(&self, now: &Credentials) -> bool {
         self.identity() == PeerIdentity::Open
             && now.get().is_some()
             && (self.shared.shown.is_none() || !now.may_call_plain())
     }
 
-    /// Whether the caller has another certificate now than when it connected.
+    /// Whether the caller's certificate has changed since it connected.
     pub fn shows_earlier(&self, now: &Credentials) -> bool {
         match (&self.shared.shown, now.get()) {
             (Some(shown), Some(now)) => !shown.shows_the_same(&now),
@@ -172,8 +172,7 @@ impl Conn {
         }
     }
 
-    /// Whether the server is on this host and no other process is between them. The data is plain then, on a
-    /// unix socket.
+    /// Whether this is a direct, unencrypted unix socket connection to a server on this host.
     pub fn is_near(&self) -> bool {
         self.shared.is_near
     }
@@ -201,12 +200,11 @@ impl Conn {
         }
     }
 
-    /// Whether both are the same connection.
+    /// Whether `other` is a clone of this connection.
     pub fn is(&self, other: &Conn) -> bool {
         Arc::ptr_eq(&self.shared, &other.shared)
     }
 
-    /// Whether the connection is gone.
     pub fn is_closed(&self) -> bool {
         self.shared.pending.lock().expect("never poisoned").is_none()
     }
@@ -233,7 +231,7 @@ impl Conn {
         self.send_noting(message, epoch, payload, None).await
     }
 
-    /// Like `send`. The arrival of the answer counts as progress, even if the caller has given up by then.
+    /// Like `send`, and records the reply's arrival in `progress`, even if the caller has timed out by then.
     pub async fn send_noting<M: Message>(
         &self,
         message: &M,
@@ -244,8 +242,8 @@ impl Conn {
         let slot = self.queue.reserve().await.map_err(|_| self.closed())?;
         let request = self.shared.next.fetch_add(1, Ordering::Relaxed);
         let (tx, rx) = oneshot::channel();
-        // The caller writes the frame at once if there is no other frame to write with it. A thread that runs no
-        // task always does so, since it would have to wake a task otherwise.
+        // Write the frame directly if there is no other frame to batch it with. A thread outside the runtime
+        // always does so, to avoid waking the writer task.
         let alone = match &mut *self.shared.pending.lock().expect("never poisoned") {
             Some(pending) => {
                 if pending.is_empty() {
@@ -323,7 +321,7 @@ async fn read_loop(mut read: BufReader<ReadHalf>, shared: Arc<ConnState>) {
     while let ReadFrame::Frame(frame) = read_frame(&mut read).await {
         shared.snapshot.fetch_max(frame.header.snapshot, Ordering::AcqRel);
         if frame.header.request == 0 && frame.header.kind == Kind::Refused {
-            // This is no answer: it says why the other side closes the connection.
+            // Request number 0 is not a reply: it carries the peer's reason for closing the connection.
             *shared.last_refusal.lock().expect("never poisoned") = wire::decode(&frame.body).ok();
             continue;
         }
@@ -346,7 +344,7 @@ async fn read_loop(mut read: BufReader<ReadHalf>, shared: Arc<ConnState>) {
             let _ = waiter.send(frame);
         }
     }
-    // All waiting callers learn that the connection is gone.
+    // Dropping the senders wakes all waiting callers with an error.
     shared.pending.lock().expect("never poisoned").take();
 }
 

@@ -27,11 +27,12 @@ const NEAR_LIMIT: Duration = Duration::from_millis(100);
 pub struct Introduction {
     /// The kind of program.
     pub caller: Caller,
-    /// The cluster that it expects; with 0, any cluster is accepted.
+    /// The expected cluster; 0 accepts any.
     pub cluster: ClusterId,
-    /// Its credential. Without one, it connects without TLS.
+    /// Without a credential, the process connects without TLS.
     pub credentials: Credentials,
-    /// The last snapshot of which any connection that shares this number has heard. Requests contain it.
+    /// The latest snapshot number seen on any connection that shares this counter. It is sent with each
+    /// request.
     pub snapshot: Arc<AtomicU64>,
 }
 
@@ -41,11 +42,10 @@ pub(crate) struct Dialled {
     pub write: WriteHalf,
     /// When data last arrived.
     pub heard: Progress,
-    /// The cluster of the server.
     pub cluster: ClusterId,
     /// The server, by its certificate.
     pub identity: PeerIdentity,
-    /// Whether its data is plain, on a unix socket.
+    /// Whether the connection is an unencrypted unix socket.
     pub is_near: bool,
 }
 
@@ -66,8 +66,8 @@ pub(crate) async fn dial(
 ) -> Result<Dialled, NetError> {
     let dialled = dial_by_credential(addr, who, expected, watch).await?;
     if who.caller == Caller::Client && matches!(expected, Expected::Master) {
-        // Otherwise the kernel would go on sending the changes of a process that has died, and they could undo
-        // what others have done since. Sockets that lack the option have no such queue.
+        // Discard unsent data on close. Otherwise the kernel would keep sending a dead process's mutations,
+        // which could undo later changes by other clients. Sockets without this option have no such queue.
         let _ = SockRef::from(dialled.read.get_ref().socket()).set_linger(Some(Duration::ZERO));
     }
     Ok(dialled)
@@ -94,8 +94,9 @@ async fn dial_by_credential(
     }
 }
 
-/// Whether a server may lack a certificate, after an attempt by TLS has failed. Only masters that are just getting
-/// certificates may distrust each other's; all others call without TLS only if the server has answered so.
+/// Whether to fall back to plaintext after a TLS attempt failed. Masters always may, since they can distrust
+/// each other while certificates are being introduced. Other callers may only if the server replied in
+/// plaintext.
 fn may_be_plain(caller: &Caller, error: &NetError) -> bool {
     let has_answered_plain =
         matches!(error, NetError::Refused { refusal, .. } if refusal.code == Code::UnknownVersion);
@@ -128,7 +129,7 @@ async fn dial_by_tls(
     let mut near = std::pin::pin!(Dialling::new(addr, near, watch)?.greet_by_tls(who, credential, expected));
     match tokio::time::timeout(NEAR_LIMIT, &mut near).await {
         Ok(Ok(dialled)) => Ok(dialled),
-        // This may be another process. Only the one that has bound the port can refuse for good.
+        // Any process can listen on the unix socket. Only a refusal from the owner of the TCP port is final.
         Ok(Err(_)) => far.await,
         Err(_) => tokio::select! {
             biased;
@@ -169,7 +170,7 @@ impl<'a> Dialling<'a> {
         self.greet(who, cluster, identity).await
     }
 
-    /// The calling side of the handshake. It also returns what has arrived after it.
+    /// Runs the client side of the TLS handshake. Also returns any bytes received after the handshake.
     async fn handshake(
         &mut self,
         credential: &Credential,
@@ -189,7 +190,7 @@ impl<'a> Dialling<'a> {
         let began = Instant::now();
         loop {
             let step = tls.shake(&mut received, &mut send);
-            // After an error, this tells the server the reason.
+            // Send even after an error: the TLS alert gives the server the reason.
             self.write.write_all(&send).await.map_err(failed(addr))?;
             send.clear();
             let (taken, is_complete) = step.map_err(fail)?;

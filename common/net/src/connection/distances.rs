@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-/// Number of addresses that are remembered. Beyond it, those without a connection are forgotten.
+/// Beyond this many addresses, the estimates of addresses without a connection are evicted.
 const ADDRS_KEPT: usize = 2 * common::limits::STORES_MAX;
-/// How long an attempt to connect goes on after its caller has given up, if it may yet show that the server is far.
+/// How long a timed-out connection attempt continues in the background to measure the round-trip time.
 const MEASURING: Duration = Duration::from_secs(2);
 
 /// The round trips of one client, by the addresses of the servers. Clones share them.
@@ -27,7 +27,8 @@ pub(crate) struct Stopwatch {
 }
 
 impl Distances {
-    /// The round trip to an address. Before its first answer, it is at least that to the nearest server.
+    /// The round-trip estimate for an address. Until its first reply, the estimate for the nearest server is
+    /// a lower bound.
     pub fn to(&self, addr: &str) -> RoundTrip {
         let own = self.0.lock().expect("never poisoned").get(addr).map(Distance::get).unwrap_or_default();
         if own.is_measured() { own } else { own.or(self.nearest()) }
@@ -64,7 +65,7 @@ impl Stopwatch {
         self.distance.clone()
     }
 
-    /// The TCP handshake that began then is complete.
+    /// Records the completion of a TCP handshake that started at `began`.
     pub fn on_handshake(&self, began: Instant) {
         self.is_connected.store(true, Ordering::Relaxed);
         if let Some(distance) = &self.distance {
@@ -72,15 +73,16 @@ impl Stopwatch {
         }
     }
 
-    /// The server has answered a message that was sent then.
+    /// Records a reply to a message that was sent at `sent`.
     pub fn on_answer(&self, sent: Instant) {
         if let Some(distance) = &self.distance {
             distance.on_answer(sent.elapsed());
         }
     }
 
-    /// Lets an attempt that is late go on in the background, so that the next one gets enough time. A server whose distance
-    /// is known, and whose kernel has answered, is only busy: it must not compute handshakes that nobody needs.
+    /// Continues a timed-out attempt in the background, so that its measurement extends the next attempt's
+    /// timeout. If the round trip is known and TCP has connected, the server is merely busy, and the attempt
+    /// is cancelled to spare it a useless TLS handshake.
     pub fn finish(&self, attempt: impl Future + Send + 'static) {
         let is_known =
             |distance: &Distance| self.is_connected.load(Ordering::Relaxed) && distance.get().is_measured();
@@ -90,7 +92,7 @@ impl Stopwatch {
     }
 }
 
-/// Waits for a result until a time limit has passed, which can grow meanwhile. `None` if there is none by then.
+/// Runs `work` with a timeout that may grow in the meantime. Returns `None` on timeout.
 pub async fn within<T>(limit: impl Fn() -> Duration, work: impl Future<Output = T>) -> Option<T> {
     let began = Instant::now();
     let mut work = std::pin::pin!(work);

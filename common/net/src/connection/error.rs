@@ -8,32 +8,18 @@ use std::io;
 pub enum NetError {
     /// The connection cannot be made.
     #[error("connect to {addr}: {source}")]
-    Dial {
-        /// The address.
-        addr: String,
-        /// The system's error.
-        source: io::Error,
-    },
+    Dial { addr: String, source: io::Error },
     /// The connection broke. It is unknown whether the request was carried out.
     #[error("the connection to {addr} broke")]
-    Closed {
-        /// The address.
-        addr: String,
-    },
+    Closed { addr: String },
     /// No answer in time. It is unknown whether the request was carried out.
     #[error("no answer from {addr} within {ms} ms")]
     Timeout {
-        /// The address.
         addr: String,
         /// How long the caller waited, in milliseconds.
         ms: u64,
     },
     /// The other side refused the connection or the request.
     #[error("{addr} refuses: {refusal}")]
-    Refused {
-        /// The address.
-        addr: String,
-        /// The reason.
-        refusal: Refusal,
-    },
+    Refused { addr: String, refusal: Refusal },
 }

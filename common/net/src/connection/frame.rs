@@ -9,7 +9,6 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 /// A received frame. Header and body are verified, the payload is not.
 #[derive(Clone, Debug)]
 pub struct Frame {
-    /// The header.
     pub header: Header,
     /// The body; its checksum matches the header's.
     pub body: Bytes,
@@ -17,13 +16,11 @@ pub struct Frame {
     pub payload: Bytes,
 }
 
-/// Result of reading a frame.
 pub(crate) enum ReadFrame {
-    /// A frame.
     Frame(Frame),
     /// The other side closed the connection between two frames, or the connection broke.
     Closed,
-    /// The data is no frame, so nothing after it can be trusted.
+    /// The data is not a valid frame, so the rest of the stream is unusable.
     Bad(Code),
 }
 
@@ -31,7 +28,7 @@ pub(crate) async fn read_frame(stream: &mut (impl AsyncRead + Unpin)) -> ReadFra
     read_allowed(stream, |_| Ok(())).await
 }
 
-/// Reads a frame, if its kind is allowed now. Others take no memory.
+/// Reads a frame if `allow` accepts its kind. The check precedes the allocation of body and payload.
 pub(crate) async fn read_allowed(
     stream: &mut (impl AsyncRead + Unpin),
     allow: impl FnOnce(Kind) -> Result<(), Code>,

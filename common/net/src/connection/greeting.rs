@@ -17,13 +17,13 @@ const FOREIGN_LOGGED: usize = 16;
 /// The caller at the other end of a connection.
 #[derive(Clone, Debug)]
 pub struct Peer {
-    /// The identity in its certificate, or `Open` without TLS.
+    /// The identity in the caller's certificate, or `Open` without TLS.
     pub identity: PeerIdentity,
-    /// The authority that has signed its certificate.
+    /// The authority that has signed the caller's certificate.
     pub authority: Option<PublicKey>,
-    /// The kind of program that it says to be.
+    /// The role that the caller claimed in its `Hello`.
     pub caller: Caller,
-    /// Its address; `None` if it is on this host and came by a unix socket.
+    /// `None` if the caller connected through a unix socket.
     pub addr: Option<SocketAddr>,
 }
 
@@ -70,7 +70,7 @@ pub(crate) async fn greet(
     Ok(Peer { identity: caller, authority, caller: kind, addr })
 }
 
-/// The serving side of the TLS handshake. It also returns what has arrived after it.
+/// Runs the server side of the TLS handshake. Also returns any bytes received after the handshake.
 async fn handshake(
     read: &mut BufReader<ReadHalf>,
     write: &mut WriteHalf,
@@ -104,7 +104,7 @@ async fn handshake(
     }
 }
 
-/// The version of the protocol for this caller and the kind of program that it is, or why it is refused.
+/// Validates a `Hello`, and returns the negotiated protocol version and the caller's role.
 fn check_hello(frame: &Frame, cluster: ClusterId, caller: &PeerIdentity) -> Result<(u16, Caller), Refusal> {
     let theirs = frame.header.cluster;
     if theirs.0 != 0 && theirs != cluster {

@@ -38,7 +38,6 @@ impl Listener {
         listen().inspect_err(warn).ok().map(Listener)
     }
 
-    /// The next connection.
     pub async fn accept(&self) -> io::Result<TcpStream> {
         connected(self.0.accept().await?.0.into_std()?.into())
     }
@@ -111,9 +110,9 @@ pub fn pid_namespace() -> u64 {
     crate::host::tune::namespace("pid")
 }
 
-/// By which number a server recognizes itself: its process and PID namespace, and the name under which it
-/// listens. The name is needed because process ids are used again: a process with the server's id may have ended
-/// before, and have left its socket to another one. 0 if something is unknown.
+/// Identifies a server process by its PID, its PID namespace and the name on which it listens; 0 if any is
+/// unknown. The name guards against PID reuse: an earlier process with the same PID may have passed its
+/// socket on before it exited.
 fn process_number(pid: u32, name: Option<SocketAddrAny>) -> u64 {
     let name = name.and_then(|name| SocketAddrUnix::try_from(name).ok());
     match (pid, pid_namespace() as u32, name.as_ref().and_then(SocketAddrUnix::abstract_name)) {

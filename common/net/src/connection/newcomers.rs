@@ -1,40 +1,40 @@
-//! Places for callers that have not shown yet that they are members. They are few and separate, so that
-//! strangers cannot take those of members.
+//! Connection slots for callers that have not authenticated yet. The pool is small and separate, so that
+//! unauthenticated callers cannot use up the connections of cluster members.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
-/// There is one place for this many places of members, and not fewer than `PLACES_MIN`.
+/// The pool has one slot per this many member connections, but at least `SLOTS_MIN`.
 const MEMBERS_PER_PLACE: usize = 16;
 const PLACES_MIN: usize = 4;
-/// Time that a caller has for its greeting, even if others wait for its place. After a failure of a master, thousands
-/// of members may come at once.
+/// Minimum time that a caller gets for its handshake before it can be evicted. After a master fails,
+/// thousands of members may connect at once.
 const GREETING_MIN: Duration = Duration::from_millis(250);
 
-/// The places. If none is free, the oldest connection ends.
+/// A pool of slots for unauthenticated connections. When it is full, the oldest connection is evicted.
 pub struct Newcomers {
     places: usize,
-    /// When each one came, oldest first, and how to end it.
+    /// The arrival time and eviction signal of each connection, oldest first.
     present: Mutex<VecDeque<(Instant, Arc<Notify>)>>,
     left: Notify,
 }
 
-/// A place, which is free again when this is dropped.
+/// The slot of an unauthenticated connection, which is released on drop.
 pub struct Place {
     newcomers: Arc<Newcomers>,
     end: Arc<Notify>,
 }
 
 impl Newcomers {
-    /// The places beside those of this many members.
+    /// A pool sized for a server that allows `members` authenticated connections.
     pub fn beside(members: usize) -> Arc<Newcomers> {
         let places = members.div_ceil(MEMBERS_PER_PLACE).max(PLACES_MIN);
         Arc::new(Newcomers { places, present: Mutex::default(), left: Notify::new() })
     }
 
-    /// Waits for a place.
+    /// Waits for a free slot, or until the oldest connection can be evicted.
     pub async fn place(self: &Arc<Self>) -> Place {
         loop {
             let now = Instant::now();
@@ -54,14 +54,14 @@ impl Newcomers {
                     }
                 }
             };
-            // If it is too late, the oldest one ends.
+            // After a timeout, the next iteration evicts the oldest connection.
             let _ = tokio::time::timeout_at(until.into(), self.left.notified()).await;
         }
     }
 }
 
 impl Place {
-    /// Returns when the connection has to end, because another caller needs the place.
+    /// Completes when the connection is evicted because another caller needs its slot.
     pub async fn ended(&self) {
         self.end.notified().await;
     }

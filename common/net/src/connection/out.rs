@@ -21,12 +21,13 @@ struct Half {
 }
 
 impl Half {
-    /// Whether the connection's task must continue what `begin` has begun.
+    /// Whether a partial write has left data for the writer task to send.
     fn is_behind(&self) -> bool {
         self.rest.is_some() || self.write.get_ref().is_behind()
     }
 
-    /// Writes as much of a frame as the socket takes at once. It returns the frame if that was nothing.
+    /// Writes as much of a frame as the socket accepts without blocking. Gives the frame back if nothing was
+    /// written.
     fn begin(&mut self, (mut head, mut payload): Queued) -> Result<(), Queued> {
         let parts: Vec<IoSlice> =
             std::iter::once(&head).chain(&payload).map(|part| IoSlice::new(part)).collect();
@@ -67,8 +68,8 @@ impl Out {
         Out { half: Mutex::new(Half { write, rest: None }), queued: AtomicUsize::new(0) }
     }
 
-    /// Writes a frame. Normally, the connection's task does so. If the frame is `alone`, there is nothing to
-    /// gain from that, and the caller writes it at once, provided that no other frame waits.
+    /// Queues a frame for the writer task. If the frame is `alone` and the queue is empty, batching gains
+    /// nothing, so the caller writes it directly.
     pub fn put(&self, slot: mpsc::Permit<Queued>, mut frame: Queued, alone: bool) {
         if alone
             && let Ok(mut half) = self.half.try_lock()
@@ -104,7 +105,7 @@ impl Out {
         Ok(())
     }
 
-    /// Tells the other side that no more data follows, although others still have a reference to this half.
+    /// Shuts down the sending direction, even while other references to it exist.
     pub async fn shutdown(&self) {
         // If the other side is gone, an error does not matter.
         let _ = self.half.lock().await.write.get_mut().shutdown().await;
@@ -129,7 +130,7 @@ impl Out {
         half.write.get_ref().socket().set_send_buffer_size(128 * 1024).expect("it is allowed");
     }
 
-    /// Prevents all writes as long as the result exists.
+    /// Blocks all writes until the returned guard is dropped.
     #[cfg(test)]
     pub fn hold(&self) -> impl Sized {
         self.half.try_lock().expect("nothing is written")

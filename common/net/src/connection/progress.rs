@@ -1,4 +1,4 @@
-//! Waits as long as data arrives. On a slow or busy link a large answer takes long, although all servers are
+//! Timeouts that are extended while data keeps arriving. On a slow or busy link a large answer takes long, although all servers are
 //! healthy. If nothing arrives at all, a server hangs or the network is down.
 
 use std::future::Future;
@@ -17,12 +17,12 @@ struct Moved {
     last: AtomicU64,
 }
 
-/// How long to wait.
+/// An idle timeout and a total timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Patience {
     /// Maximum time without any progress.
     pub quiet: Duration,
-    /// Maximum time in all.
+    /// Maximum total time.
     pub most: Duration,
 }
 
@@ -33,7 +33,6 @@ impl Default for Progress {
 }
 
 impl Progress {
-    /// Records progress.
     pub fn record(&self) {
         self.0.last.fetch_max(self.0.began.elapsed().as_micros() as u64, Ordering::Relaxed);
     }
@@ -48,7 +47,7 @@ impl Progress {
         Arc::strong_count(&self.0) > 1
     }
 
-    /// Waits for a result; `None` if the time is over.
+    /// Waits for a future. Returns `None` if either timeout of `patience` expires first.
     pub async fn wait<T>(&self, patience: Patience, what: impl Future<Output = T>) -> Option<T> {
         let began = Instant::now();
         let mut what = std::pin::pin!(what);
@@ -57,7 +56,7 @@ impl Progress {
             if let Ok(done) = tokio::time::timeout(wait, &mut what).await {
                 return Some(done);
             }
-            // If there was no progress before this wait began, that time does not count.
+            // Idle time from before this call does not count.
             let waited = began.elapsed();
             let quiet_left = patience.quiet.saturating_sub(self.quiet().min(waited));
             wait = quiet_left.min(patience.most.saturating_sub(waited));

@@ -24,10 +24,10 @@ use tokio::sync::{Semaphore, mpsc};
 const IN_FLIGHT_MAX: usize = 1024;
 /// Maximum time for a caller to introduce itself.
 pub(crate) const HELLO_LIMIT: Duration = Duration::from_secs(5);
-/// Maximum time that a caller without a certificate can stay connected by TLS. It needs less to get one.
+/// Maximum time that a caller without a certificate can stay connected by TLS. Joining the cluster takes less time.
 const STRANGER_LIMIT: Duration = Duration::from_secs(60);
 
-/// Maximum number of requests of such a caller on one connection.
+/// Maximum number of requests on one connection from a caller without a certificate.
 const STRANGER_REQUESTS_MAX: usize = 16;
 
 /// Longest frames that members other than masters may send, in bytes.
@@ -48,7 +48,7 @@ impl Reply {
         Reply { kind_frame, payload, snapshot: 0 }
     }
 
-    /// Sets the last snapshot of which the sender knows.
+    /// Sets the header's snapshot number: the latest that the sender knows of.
     pub fn after(self, snapshot: u64) -> Reply {
         Reply { snapshot, ..self }
     }
@@ -60,23 +60,22 @@ impl From<Code> for Reply {
     }
 }
 
-/// The future answer to a request.
 pub type ReplyFuture = Pin<Box<dyn Future<Output = Reply> + Send>>;
 
 /// Handles the requests of connections.
 pub trait Handler: Send + Sync + 'static {
-    /// What the handler stores for each connection.
+    /// Per-connection state of the handler.
     type State: Send;
 
-    /// Creates the state of a new connection. `caller` is who its certificate says.
+    /// Creates the state of a new connection. `caller` is the identity from its certificate.
     fn connected(&self, caller: &PeerIdentity) -> Self::State;
 
-    /// The same, for a handler that needs to know more of the caller.
+    /// Like `connected`, for handlers that also need the caller's address, role or authority.
     fn connected_as(&self, peer: &Peer) -> Self::State {
         self.connected(&peer.identity)
     }
 
-    /// Handles a request. What it does before the future first waits happens in the order of the requests.
+    /// Handles a request. Work done before the future first yields happens in request order.
     fn handle(&self, state: &mut Self::State, frame: Frame) -> ReplyFuture;
 }
 
@@ -140,7 +139,7 @@ pub(crate) async fn serve_some<H: Handler>(
     }
 }
 
-/// What the connections of a server share.
+/// Resource limits shared by all connections of a server.
 #[derive(Clone)]
 struct Limits {
     newcomers: Arc<Newcomers>,
@@ -166,7 +165,7 @@ impl ReplyQueue {
         let bytes = head.len() + payload.iter().map(|part| part.len()).sum::<usize>();
         let head = self.untaken.count(head, bytes);
         let alone = !more && self.in_flight.available_permits() == IN_FLIGHT_MAX - 1;
-        // A closed connection takes no answers.
+        // If the connection is closed, the reply is discarded.
         if let Ok(slot) = self.queue.reserve().await {
             self.out.put(slot, (head, payload), alone);
         }
@@ -178,7 +177,8 @@ impl ReplyQueue {
     }
 }
 
-/// Serves a connection until it ends. The caller keeps its `place` among the newcomers until it is known as a member.
+/// Serves a connection until it ends. The caller occupies the slot `place` until it has authenticated as a
+/// member.
 async fn connection<H: Handler>(
     (read, mut write): (ReadHalf, WriteHalf),
     cluster: ClusterId,
@@ -234,7 +234,7 @@ async fn connection<H: Handler>(
         () = untaken.ended() => tracing::debug!(?peer, "closed: this caller does not take its answers"),
     }
     writer.abort();
-    // Requests that still wait have a reference to the connection.
+    // Shut down explicitly, because pending requests still hold references to the socket.
     let _ = socket.shutdown(Shutdown::Both);
 }
 

@@ -14,7 +14,6 @@ use std::task::{Context, Poll, ready};
 use tokio::io::unix::AsyncFd;
 use tokio::io::{AsyncRead, AsyncWrite, BufReader, Interest, ReadBuf};
 
-/// The reading direction.
 pub(crate) struct ReadHalf {
     socket: Socket,
     /// Exists if the connection uses TLS.
@@ -24,7 +23,7 @@ pub(crate) struct ReadHalf {
 /// The writing direction. When it is dropped, the other side learns that no more data follows.
 pub(crate) struct WriteHalf {
     stream: Arc<TcpStream>,
-    /// Exists while a write waits for space. It has a descriptor of its own, because each descriptor can be
+    /// Registration for writability, present only while a write is blocked. It uses a duplicate descriptor, because each descriptor can be
     /// registered only once.
     room: Option<AsyncFd<Arc<TcpStream>>>,
     /// Exists if the connection uses TLS.
@@ -36,7 +35,6 @@ fn waited_for(stream: Arc<TcpStream>, what: Interest) -> io::Result<AsyncFd<Arc<
     AsyncFd::with_interest(stream, what)
 }
 
-/// Splits a connection into its two directions.
 pub(crate) fn split(stream: TcpStream) -> io::Result<(ReadHalf, WriteHalf)> {
     stream.set_nonblocking(true)?;
     let stream = Arc::new(stream);
@@ -44,15 +42,15 @@ pub(crate) fn split(stream: TcpStream) -> io::Result<(ReadHalf, WriteHalf)> {
     Ok((ReadHalf { socket, tls: None }, WriteHalf { stream, room: None, tls: None }))
 }
 
-/// From now on, both directions use TLS. `received` is what has arrived after the handshake.
+/// Switches both directions to TLS. `received` holds any bytes that arrived after the handshake.
 pub(crate) fn secure(read: &mut ReadHalf, write: &mut WriteHalf, tls: Tls, received: Vec<u8>) {
     let tls: SharedTls = Arc::new(Mutex::new(tls));
     read.tls = Some(Box::new(Incoming::new(tls.clone(), received)));
     write.tls = Some(Box::new(Outgoing::new(tls)));
 }
 
-/// From now on, neither direction uses TLS. It fails if data waits in a buffer, since nothing must be sent
-/// between the greeting and this.
+/// Switches both directions back to plaintext. Fails if any data is buffered, since nothing may be sent
+/// between the greeting and the switch.
 pub(crate) fn make_plain(read: &mut BufReader<ReadHalf>, write: &mut WriteHalf) -> io::Result<()> {
     let is_read = read.buffer().is_empty() && read.get_ref().tls.as_ref().is_none_or(|tls| tls.is_empty());
     if !is_read || write.is_behind() {
@@ -76,7 +74,7 @@ impl AsyncRead for Socket {
             let wanted = room.len();
             match ready.try_io(|stream| stream.get_ref().as_ref().read(room)) {
                 Ok(Ok(n)) => {
-                    // The socket is empty now, and the system reports when more data arrives.
+                    // A short read has drained the socket, so wait for the next readiness event.
                     if n > 0 && n < wanted {
                         ready.clear_ready();
                     }
@@ -105,7 +103,6 @@ impl ReadHalf {
         self.tls.is_some()
     }
 
-    /// The connection's socket.
     pub fn socket(&self) -> &Arc<TcpStream> {
         self.socket.stream.get_ref()
     }
@@ -141,13 +138,12 @@ impl WriteHalf {
         write(&self.stream, &mut self.tls, parts)
     }
 
-    /// The connection's socket.
     #[cfg(test)]
     pub(crate) fn socket(&self) -> socket2::SockRef<'_> {
         socket2::SockRef::from(&*self.stream)
     }
 
-    /// Whether data that counts as written waits for space in the socket.
+    /// Whether encrypted data that was reported as written is still buffered.
     pub(crate) fn is_behind(&self) -> bool {
         self.tls.as_ref().is_some_and(|tls| tls.is_behind())
     }

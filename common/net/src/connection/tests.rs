@@ -62,7 +62,6 @@ impl Handler for Echo {
     }
 }
 
-/// Starts a server.
 async fn start(ip: &str, with: Credentials) -> (SocketAddr, Arc<Echo>) {
     let listener = TcpListener::bind((ip, 0)).await.expect("a port");
     let addr = listener.local_addr().expect("an address");

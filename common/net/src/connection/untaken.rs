@@ -1,5 +1,5 @@
-//! Counts the answers that callers have not taken yet. Without limits, a caller that reads nothing could fill the
-//! memory of a server.
+//! Accounts for queued replies that callers have not read yet. Without limits, a caller that stops reading
+//! could exhaust a server's memory.
 
 use bytes::Bytes;
 use common::limits::{CONN_ANSWERS_BYTES_MAX, CONN_QUEUE_BYTES_MAX};
@@ -8,11 +8,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 use tokio::sync::Notify;
 
-/// Maximum size of the answers of all connections together, in bytes. Above it, the connection that has taken nothing
-/// for the longest time ends.
+/// Maximum size of the queued replies of all connections, in bytes. Above it, the connection that has been
+/// stalled longest is closed.
 const ALL_BYTES_MAX: usize = 4 * CONN_QUEUE_BYTES_MAX;
 
-/// The answers of all connections of a server.
+/// The queued replies of all connections of a server.
 #[derive(Default)]
 pub(crate) struct UntakenAnswers(Mutex<Untaken>);
 
@@ -20,14 +20,14 @@ pub(crate) struct UntakenAnswers(Mutex<Untaken>);
 struct Untaken {
     bytes: usize,
     next: u64,
-    /// By the number of the connection. Those that shall end are missing.
+    /// By connection number. Evicted connections are removed.
     conns: HashMap<u64, Owed>,
 }
 
-/// What a connection has to take.
+/// The size and age of one connection's queue of replies.
 struct Owed {
     bytes: usize,
-    /// When it last took an answer, or had none to take.
+    /// When the caller last read a reply, or the queue was last empty.
     took: Instant,
     signals: Arc<Signals>,
 }
@@ -72,7 +72,7 @@ impl Untaken {
     }
 }
 
-/// The answers of one connection.
+/// A connection's handle for accounting its queued replies.
 pub(crate) struct ConnAnswers {
     all: Arc<UntakenAnswers>,
     number: u64,
@@ -80,7 +80,6 @@ pub(crate) struct ConnAnswers {
 }
 
 impl ConnAnswers {
-    /// Those of a new connection.
     pub fn new(all: &Arc<UntakenAnswers>) -> Arc<ConnAnswers> {
         let signals = Arc::<Signals>::default();
         let owed = Owed { bytes: 0, took: Instant::now(), signals: signals.clone() };
@@ -92,13 +91,13 @@ impl ConnAnswers {
         Arc::new(ConnAnswers { all: all.clone(), number, signals })
     }
 
-    /// Counts an answer of `bytes` until its head is dropped.
+    /// Charges `bytes` to the connection until the returned buffer is dropped.
     pub fn count(self: &Arc<Self>, head: Vec<u8>, bytes: usize) -> Bytes {
         self.all.0.lock().expect("never poisoned").add(self.number, bytes);
         Bytes::from_owner(Counted { head, bytes, conn: self.clone() })
     }
 
-    /// Waits until the caller has taken most of its answers.
+    /// Waits until at most `CONN_ANSWERS_BYTES_MAX` bytes of replies are queued.
     pub async fn taken(&self) {
         let is_behind = || {
             let untaken = self.all.0.lock().expect("never poisoned");
@@ -109,7 +108,7 @@ impl ConnAnswers {
         }
     }
 
-    /// Returns when the connection has to end, because it takes too little.
+    /// Completes when the connection must be closed because its caller reads too slowly.
     pub async fn ended(&self) {
         self.signals.end.notified().await;
     }
@@ -121,7 +120,7 @@ impl Drop for ConnAnswers {
     }
 }
 
-/// The head of a queued answer.
+/// Header and body of a queued reply. Dropping it releases the charged bytes.
 struct Counted {
     head: Vec<u8>,
     bytes: usize,

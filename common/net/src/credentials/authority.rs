@@ -30,14 +30,13 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// Makes a new one.
+    /// Creates an authority with a fresh key pair.
     #[expect(clippy::new_without_default, reason = "each one is different")]
     pub fn new() -> Authority {
         Authority::from_secret(&new_key().0).expect("a new key is valid")
     }
 
-    /// # Errors
-    /// This is no private key.
+    /// Restores an authority from its private key. Fails unless `secret` is an Ed25519 key in PKCS#8.
     pub fn from_secret(secret: &Secret) -> Result<Authority, String> {
         let public = public_key(secret)?;
         let pair = KeyPair::try_from(secret.0.as_slice()).map_err(|error| error.to_string())?;
@@ -47,12 +46,11 @@ impl Authority {
         Ok(Authority { secret: secret.clone(), public, issuer: Issuer::new(params, pair) })
     }
 
-    /// Its private key.
     pub fn secret(&self) -> Secret {
         self.secret.clone()
     }
 
-    /// Its public key, by which members verify each other.
+    /// The public key with which members verify each other's certificates.
     pub fn public(&self) -> PublicKey {
         self.public
     }
@@ -95,7 +93,7 @@ fn name(key: &PublicKey) -> String {
     key.to_string()[..16].into()
 }
 
-/// What rustls needs to verify certificates that the owner of this key has signed. Both fields are in DER, but
+/// The trust anchor with which rustls verifies certificates that the owner of this key has signed. Both fields are in DER, but
 /// without the SEQUENCE around them.
 pub(crate) fn trust_anchor(key: &PublicKey) -> TrustAnchor<'static> {
     // A set with one attribute: common name (2.5.4.3), as UTF-8 text.

@@ -5,30 +5,30 @@ use common::wire::client_chunk::Capability;
 use common::{ChunkHandle, ClientNumber, Epoch, Secret, StoreId};
 use ring::hmac;
 
-/// In byte 0 of a capability: it allows writing.
+/// The bit in byte 0 of a capability that allows writing.
 const WRITE: u8 = 128;
 
-/// The key for the capabilities of one store. It follows from the masters' secret, but the secret does not follow
-/// from it, so no store can make a capability for another one.
+/// The HMAC key for one store's capabilities. It is derived one-way from the masters' secret, so no store can
+/// forge a capability for another store.
 pub struct StoreKey {
     secret: Secret,
     mac: hmac::Key,
 }
 
 impl StoreKey {
-    /// The key of a store, for the masters.
+    /// Derives a store's key from the masters' secret.
     pub fn of(secret: &Secret, store: StoreId) -> StoreKey {
         let secret = hmac::Key::new(hmac::HMAC_SHA256, &secret.0);
         StoreKey::received(Secret(hmac::sign(&secret, &store.0.to_le_bytes()).as_ref().to_vec()))
     }
 
-    /// The same key at the store, which the masters have sent it (`AccessList::keys`).
+    /// The key as a store receives it from the masters (`AccessList::keys`).
     pub fn received(secret: Secret) -> StoreKey {
         let mac = hmac::Key::new(hmac::HMAC_SHA256, &secret.0);
         StoreKey { secret, mac }
     }
 
-    /// What the masters send to the store.
+    /// The key material that the masters send to the store.
     pub fn secret(&self) -> Secret {
         self.secret.clone()
     }
@@ -65,7 +65,7 @@ impl StoreKey {
     ) -> bool {
         let number = number_of(capability);
         let expected = self.make(number, client, handle, epoch, allows_writing(capability));
-        // The time of the comparison must not tell how many bytes are right.
+        // Compare in constant time, so that timing does not leak the expected tag.
         let differs = expected.0.iter().zip(&capability.0).fold(0, |differs, (a, b)| differs | (a ^ b));
         epoch.0 != 0 && differs == 0
     }

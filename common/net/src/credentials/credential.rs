@@ -1,4 +1,4 @@
-//! Credential files, and what TLS needs of them.
+//! Credential files, and the TLS configurations built from them.
 
 use crate::credentials::authority::{public_key, trust_anchor};
 use crate::credentials::hex;
@@ -87,14 +87,14 @@ impl CredentialFile {
         }
     }
 
-    /// The key of a host that has asked for a certificate and has none yet.
+    /// The private key from an unfinished join, if the file has a key but no certificate.
     pub fn begun_key(&self) -> Option<Secret> {
         let key = self.key.as_ref().filter(|_| self.certificate.is_none())?;
         hex::decode(key).map(Secret)
     }
 }
 
-/// What a process shows to others, and by what it verifies them.
+/// A process's certificate and private key, and the authorities that it trusts.
 pub struct Credential {
     cluster: ClusterId,
     authorities: Vec<PublicKey>,
@@ -193,7 +193,7 @@ impl Credential {
         })))
     }
 
-    /// Verifies masters, but shows nothing: for a host that joins.
+    /// A credential that verifies masters but has no certificate of its own, for a host that is joining.
     pub fn stranger(cluster: ClusterId, authority: PublicKey) -> Arc<Credential> {
         let calling = calling(&PROVIDER, roots(&[authority])).with_no_client_auth();
         Arc::new(Credential {
@@ -206,12 +206,11 @@ impl Credential {
         })
     }
 
-    /// The cluster.
     pub fn cluster(&self) -> ClusterId {
         self.cluster
     }
 
-    /// The owner.
+    /// The member named in the certificate; `None` without a certificate.
     pub fn principal(&self) -> Option<Principal> {
         self.member.map(|(who, _)| who)
     }
@@ -231,7 +230,7 @@ impl Credential {
         self.signer
     }
 
-    /// Whether both have the same certificate.
+    /// Whether both credentials have the same certificate.
     pub fn shows_the_same(&self, other: &Credential) -> bool {
         (self.member, self.signer) == (other.member, other.signer)
     }
@@ -247,15 +246,18 @@ impl Credential {
     }
 }
 
-/// What a process with a credential does without TLS. Without a credential, this has no effect.
+/// Whether a process that has a credential allows plaintext connections. Without a credential, this has no
+/// effect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Plain {
-    /// It refuses callers without TLS, and calls nobody without it.
+    /// Both incoming and outgoing connections require TLS.
     #[default]
     Refused,
-    /// It accepts callers without TLS, but calls nobody without it: a master of a permissive cluster.
+    /// Incoming connections may be plaintext, outgoing ones require TLS. Masters of a permissive cluster use
+    /// this.
     Accepted,
-    /// It accepts callers without TLS, and calls without it if a server cannot be reached by TLS.
+    /// Incoming connections may be plaintext, and outgoing ones fall back to it if a server cannot be reached
+    /// by TLS.
     Used,
 }
 
@@ -274,22 +276,22 @@ impl Credentials {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The latest one.
+    /// The current credential; `None` in an open cluster.
     pub fn get(&self) -> Option<Arc<Credential>> {
         self.held().credential.clone()
     }
 
-    /// Replaces it for all connections from now on.
+    /// Replaces the credential for all future connections.
     pub fn set(&self, credential: Arc<Credential>) {
         self.0.write().unwrap_or_else(PoisonError::into_inner).credential = Some(credential);
     }
 
-    /// What the process does without TLS once it has a credential.
+    /// The policy for plaintext connections, which applies once the process has a credential.
     pub fn plain(&self) -> Plain {
         self.held().plain
     }
 
-    /// Changes that for all connections from now on.
+    /// Sets the plaintext policy for all future connections.
     pub fn set_plain(&self, plain: Plain) {
         self.0.write().unwrap_or_else(PoisonError::into_inner).plain = plain;
     }
@@ -331,7 +333,7 @@ pub(crate) fn member_of(
     Some((who, PublicKey(*info.last_chunk()?)))
 }
 
-/// ring, with one cipher and one key exchange: the fastest ones. It is not installed as the process's default,
+/// The `ring` crypto provider, restricted to its fastest cipher and key exchange. It is not installed as the process's default,
 /// since a program that uses the client library may have its own.
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     Arc::new(CryptoProvider {
@@ -368,8 +370,8 @@ fn calling(
         .with_webpki_verifier(verifier)
 }
 
-/// A resumed session would skip the certificates; the server's name would be readable on the network. `Records` takes
-/// the keys.
+/// Disables session resumption, which would skip the certificate checks, and SNI, which would expose the
+/// server's name. Enables key extraction for `Records`.
 fn without_sessions(mut config: ClientConfig) -> ClientConfig {
     config.enable_secret_extraction = true;
     config.resumption = Resumption::disabled();

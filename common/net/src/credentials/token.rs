@@ -15,11 +15,10 @@ const SECRET_BYTES: usize = 16;
 pub struct Token {
     /// Address of a master.
     pub addr: String,
-    /// The cluster.
     pub cluster: ClusterId,
     /// The authority that has signed the masters' certificates.
     pub authority: PublicKey,
-    /// Masters admit whoever knows this. They themselves know only its hash.
+    /// The masters admit any host that presents this secret. They store only its hash.
     pub secret: Secret,
 }
 
@@ -31,7 +30,7 @@ impl Token {
         Token { addr, cluster, authority, secret: Secret(secret) }
     }
 
-    /// By this the masters know the token.
+    /// The hash of the secret, under which the masters store the token.
     pub fn hash(&self) -> [u8; 32] {
         hash_of(&self.secret)
     }

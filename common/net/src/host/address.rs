@@ -21,7 +21,7 @@ pub fn check(addr: &str) -> Result<(), String> {
     if host.is_empty() || !host.chars().all(|c| c.is_alphanumeric() || "-._".contains(c)) {
         return Err(format!("{addr:?} has neither an IP address nor the name of a host before the port"));
     }
-    // No name of a host is a number, nor ends with one.
+    // A host name's last label is never numeric, so such a host must be an IPv4 address.
     let ends_with_number = host.rsplit('.').next().is_some_and(|end| end.bytes().all(|b| b.is_ascii_digit()));
     if ends_with_number && !host.ends_with('.') && host.parse::<Ipv4Addr>().is_err() {
         return Err(format!("{addr:?} has no valid IP address"));

@@ -9,13 +9,14 @@ use std::sync::Mutex;
 
 /// Number of unused buffers that are kept. They take at most 8 MiB.
 const KEPT_MAX: usize = 32;
-/// Requests for less or for more than `PIECE_BYTES_MAX` get new memory.
+/// Only lengths from this up to `PIECE_BYTES_MAX` use the pool. Other lengths are allocated normally.
 const REUSED_FROM: usize = PIECE_BYTES_MAX / 4;
 
 /// Unused buffers of `PIECE_BYTES_MAX`.
 static KEPT: Mutex<Vec<Vec<u8>>> = Mutex::new(vec![]);
 
-/// Memory that is reused after the last reader. It can contain old data, so the owner must write all of it.
+/// A buffer that returns to a pool when dropped. It can contain old data, so its owner must overwrite all of
+/// it.
 #[derive(Debug)]
 pub struct Buffer {
     bytes: Vec<u8>,
@@ -23,7 +24,6 @@ pub struct Buffer {
 }
 
 impl Buffer {
-    /// A buffer of `len` bytes.
     pub fn new(len: usize) -> Buffer {
         let bytes = match (REUSED_FROM..=PIECE_BYTES_MAX).contains(&len) {
             true => KEPT.lock().expect("never poisoned").pop().unwrap_or_else(|| vec![0; PIECE_BYTES_MAX]),

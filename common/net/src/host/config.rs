@@ -1,4 +1,4 @@
-//! Reads what people type into the configuration files of servers.
+//! Parsing of the servers' configuration files.
 
 use serde::de::{DeserializeOwned, Deserializer, Error, Visitor};
 use std::path::Path;
@@ -77,7 +77,7 @@ pub fn parse<T: DeserializeOwned>(text: &str) -> Result<T, String> {
     })
 }
 
-/// The line with quotes around its values, if that is what it lacks to be TOML.
+/// The line with its values quoted, if that turns it into valid TOML.
 fn with_quotes(line: &str) -> Option<String> {
     let is_toml = |line: &str| line.parse::<toml::Table>().is_ok();
     let (key, value) = line.split_once('=')?;

@@ -9,9 +9,9 @@ use std::path::Path;
 /// The type of btrfs (`statfs`, `f_type`).
 const BTRFS: u64 = 0x9123_683e;
 
-/// Has new files in this directory overwritten in place.
+/// Disables copy-on-write for new files in this directory.
 ///
-/// Ext4 and XFS do so anyway. Btrfs would write each block to a new place instead. Then a write into
+/// Ext4 and XFS overwrite in place anyway. Btrfs would write each block to a new place instead. Then a write into
 /// allocated space could find the disk full, and each small write would also change the trees of btrfs.
 ///
 /// # Errors

@@ -2,8 +2,8 @@
 
 use rustix::process::{Resource, getrlimit};
 
-/// Connections may use one in this many of the files that the process may have open. The rest is for other
-/// files: a log that cannot open its next file has failed.
+/// Connections may use the limit on open files divided by this. The rest is reserved, because a log that
+/// cannot open its next file fails.
 const CONNS_PART: u64 = 4;
 
 /// How many files this process may have open.

@@ -5,13 +5,13 @@ use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::Path;
 
-/// Replaces or creates a file that only its owner may read, from its first byte on. After a crash it has its old
-/// content or the new one.
+/// Atomically creates or replaces a file that is never readable by anyone but its owner. After a crash it has
+/// either the old or the new content.
 pub fn write_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
     write(path, bytes, None)
 }
 
-/// The same, for a process that runs as the owner of the directory. It can read the file as soon as that exists.
+/// Like `write_private`, but the file belongs to the directory's owner from the moment it appears.
 pub fn write_for_owner_of_directory(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let dir = directory(path).metadata()?;
     write(path, bytes, Some((dir.uid(), dir.gid())))
@@ -19,7 +19,7 @@ pub fn write_for_owner_of_directory(path: &Path, bytes: &[u8]) -> io::Result<()>
 
 fn write(path: &Path, bytes: &[u8], owner: Option<(u32, u32)>) -> io::Result<()> {
     let aside = path.with_added_extension("tmp");
-    // One that is left from an earlier attempt may have another mode.
+    // A temporary file left by an earlier attempt may have the wrong mode.
     match std::fs::remove_file(&aside) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
@@ -34,11 +34,11 @@ fn write(path: &Path, bytes: &[u8], owner: Option<(u32, u32)>) -> io::Result<()>
     rename(&aside, path)
 }
 
-/// How often a file is locked again that another process has replaced meanwhile.
+/// Maximum number of attempts to lock a file that other processes keep replacing.
 const LOCKED_AGAIN_MAX: usize = 100;
 
-/// Changes a file with a private key: `change` gets its text, and returns the new one if there is one. Other processes
-/// that do the same wait meanwhile. Returns what was written.
+/// Updates a file with a private key under a file lock. `change` gets the text, and returns the new text or
+/// `None` to keep it. Returns the text that was written.
 pub fn change_private(
     path: &Path,
     change: impl FnOnce(&str) -> Result<Option<String>, String>,
@@ -51,7 +51,7 @@ pub fn change_private(
     Ok(new)
 }
 
-/// Locks the file that has this name at the end of the wait.
+/// Locks the file at `path`, retrying if it was replaced while this process waited for the lock.
 fn lock(path: &Path) -> io::Result<File> {
     // NFS locks only files that are open for writing.
     let open = || File::options().read(true).write(true).open(path).or_else(|_| File::open(path));
@@ -85,7 +85,7 @@ fn replace_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
     };
     let written = write();
     if written.is_err() {
-        // The error that matters is the first one.
+        // Best-effort cleanup; the error of the write is returned.
         let _ = std::fs::remove_file(&aside);
     }
     written

@@ -24,7 +24,7 @@ const DEAD_AFTER: Duration = Duration::from_secs(60);
 /// accepted socket does not know yet which of the two it will carry.
 pub fn tune(socket: SockRef<'_>) -> io::Result<()> {
     socket.set_tcp_nodelay(true)?;
-    // The system may have neither, or forbid both.
+    // Keep the default if the system lacks or forbids both algorithms.
     let _ = CONGESTION.iter().any(|name| socket.set_tcp_congestion(name).is_ok());
     let (after, every, times) = KEEPALIVE;
     let keepalive = TcpKeepalive::new().with_time(after).with_interval(every).with_retries(times);

@@ -1,4 +1,4 @@
-//! Metrics about this process, which all programs export. They have the names that other programs use, too.
+//! Metrics about this process, which all programs export. Their names follow the conventions of Prometheus.
 
 use common::metrics::{
     BUILD_INFO, LOG_LINES_LOST, PROCESS_CPU, PROCESS_MAX_FDS, PROCESS_MEMORY, PROCESS_OPEN_FDS,
@@ -14,7 +14,7 @@ pub static LOST_LOG_LINES: AtomicU64 = AtomicU64::new(0);
 /// The kernel counts the start of a process in units of 1/100 s, whatever its own clock is.
 const TICKS_PER_S: f64 = 100.0;
 
-/// Adds the metrics. Those that the kernel does not show are left out.
+/// Adds the process metrics to `page`, omitting any that the kernel does not provide.
 pub fn export(page: &mut Page) {
     page.add(&BUILD_INFO, &[common::version()], 1);
     page.add(&LOG_LINES_LOST, &[], LOST_LOG_LINES.load(Ordering::Relaxed));
@@ -24,7 +24,7 @@ pub fn export(page: &mut Page) {
         page.add(&PROCESS_MEMORY, &[], bytes);
     }
     if let Ok(open) = std::fs::read_dir("/proc/self/fd") {
-        // One of them is for this list.
+        // Do not count the descriptor that reads this directory.
         page.add(&PROCESS_OPEN_FDS, &[], open.count().saturating_sub(1));
     }
     page.add(&PROCESS_MAX_FDS, &[], crate::host::files::open_max());

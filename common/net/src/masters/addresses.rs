@@ -11,15 +11,15 @@ const ADDRS_MAX: usize = 64;
 
 #[derive(Default)]
 pub(super) struct Addresses {
-    /// Those in the caller's configuration. They stay, since they can be host names, or lead through a router.
+    /// The addresses from the caller's configuration. They are never discarded, since they can be host names
+    /// or lead through a router.
     configured: Vec<String>,
-    /// Those of all masters, as the leader has named them.
+    /// The addresses of all masters, as last reported by the leader.
     members: watch::Sender<Vec<String>>,
-    /// How often the masters had been recovered by then, and how much of their log the leader had applied. Masters that
-    /// were removed, or are cut off, know less.
+    /// The version of `members`: number of recoveries, and applied log index. Removed or partitioned masters
+    /// report a lower one.
     state: Mutex<(u64, u64)>,
-    /// The members, or the configured addresses before these are known, and the leaders that other masters have named
-    /// since then.
+    /// `members` (initially `configured`), plus the leader hints received since.
     known: Mutex<Vec<String>>,
     /// Counts the searches, so that each begins at another master.
     searches: AtomicUsize,
@@ -69,7 +69,7 @@ impl Addresses {
         addrs
     }
 
-    /// Replaces the list by that in the status of a leader, unless it is older.
+    /// Takes the member list from a leader's status, unless a newer list is known.
     pub fn set_members(&self, status: Status) {
         let state = (status.term / RECOVERY_TERMS, status.applied);
         {

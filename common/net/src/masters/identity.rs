@@ -6,7 +6,7 @@ use common::{Code, Refusal};
 use std::time::Duration;
 
 impl Conn {
-    /// The state of the master on the other side; `None` if it does not tell it in time.
+    /// The status of the connected master; `None` on an error or timeout.
     pub async fn status(&self, limit: Duration) -> Option<Status> {
         let (reply, _) = self.call(&MasterRequest::Status, 0, vec![], limit).await.ok()?;
         if let MasterReply::Status(status) = reply { Some(status) } else { None }

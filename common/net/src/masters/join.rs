@@ -16,23 +16,22 @@ use std::time::{Duration, Instant};
 
 /// Maximum time until the masters answer: long enough for several elections.
 const JOIN_LIMIT: Duration = Duration::from_secs(30);
-/// The same for the addresses of all masters, without which a member can start, too.
+/// Timeout for fetching the addresses of all masters. A member can start without them.
 const ADDRS_LIMIT: Duration = Duration::from_secs(5);
 
-/// The same for the question whether they accept a certificate.
+/// Timeout for asking one master whether it accepts a certificate.
 const STANDING_LIMIT: Duration = Duration::from_secs(2);
-/// How long they are asked that again if none knows, and how often.
+/// For how long, and at what interval, `standing` retries while no master gives a definite answer.
 const ASKED_FOR: Duration = Duration::from_secs(3);
 const ASKED_AGAIN: Duration = Duration::from_millis(100);
 
 /// Whether the masters accept a member's certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Standing {
-    /// They accept it.
     Accepted,
-    /// No master has said so.
+    /// No master has given a definite answer.
     Unknown,
-    /// They refuse it: the member was removed, or the authority of the certificate is not trusted any more.
+    /// The masters refuse the certificate: the member was removed, or the authority of the certificate is not trusted any more.
     Refused(Refusal),
 }
 
@@ -69,7 +68,7 @@ pub async fn standing(credential: &Arc<Credential>, masters: &[String]) -> Stand
     loop {
         let answers = join_all(masters.1.iter().map(ask)).await.into_iter().map(judge);
         match answers.min_by_key(rank) {
-            // They may be electing a leader.
+            // The masters may be electing a leader.
             Some(Standing::Unknown) if Instant::now() < end => tokio::time::sleep(ASKED_AGAIN).await,
             found => return found.unwrap_or(Standing::Unknown),
         }
@@ -87,10 +86,10 @@ fn caller(who: Principal) -> Caller {
 /// Why a host did not become a member.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    /// Its credential file cannot be used. The text names the file.
+    /// The credential file cannot be used. The text names the file.
     #[error("{0}")]
     File(String),
-    /// The masters refuse it.
+    /// The masters refuse to admit the host.
     #[error("the masters do not admit this host: {}", reason(.0))]
     Refused(Refusal),
     /// The master's certificate is not of the cluster and authority that the token names.
@@ -107,7 +106,6 @@ pub enum JoinError {
     Unanswered {
         /// The address in the token.
         addr: String,
-        /// What happened.
         source: Unanswered,
     },
 }
@@ -159,7 +157,8 @@ pub async fn join(token: &Token, role: Role, path: &Path) -> Result<Principal, J
     let mut joined = file(token, &authorities, &der, &secret);
     let credential = Credential::of(&joined).map_err(fail)?.ok_or_else(|| fail("no certificate".into()))?;
     write(path, &joined).map_err(fail)?;
-    // With one address the member could not start while that master is down.
+    // Save the addresses of all masters. With only the token's address, the member could not start while that
+    // master is down.
     if let Ok(MasterReply::Status(status)) =
         ask(token, caller(who), credential, &MasterRequest::Status, ADDRS_LIMIT).await
         && !status.masters.is_empty()
@@ -189,7 +188,8 @@ fn file(token: &Token, authorities: &[PublicKey], certificate: &[u8], key: &Secr
 
 fn write(path: &Path, file: &CredentialFile) -> Result<(), String> {
     let text = toml::to_string(file).map_err(|error| error.to_string())?;
-    // `root` may give the command for a server that runs as another user. Only `root` can give a file away.
+    // `root` may run the command for a server of another user. Other users cannot change a file's owner, and
+    // keep the file.
     let written = match write_for_owner_of_directory(path, text.as_bytes()) {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => write_private(path, text.as_bytes()),
         written => written,

@@ -13,19 +13,19 @@ use std::time::Duration;
 const REFUSES_WITHIN: Duration = Duration::from_millis(100);
 /// During a search, each further master is asked this much later than the one before it.
 const STAGGER: Duration = Duration::from_millis(20);
-/// Pause between two requests to the same master during a search: the first, and the maximum. Each is
-/// shortened by up to half at random.
+/// Initial and maximum backoff between requests to the same master during a search. Jitter shortens each
+/// pause by up to half.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(80));
 /// If none of the present masters answers for this time, those in the caller's configuration are asked, too.
 pub(super) const ABSENT_AFTER: Duration = DIAL_LIMIT;
 
-/// Why a search ends at one master.
+/// Why a search stops polling a master.
 enum Abort {
-    /// It refuses for good.
+    /// The master refuses permanently.
     Refused(Refusal),
-    /// It is named as the leader, and is of an earlier build that does not know the request.
+    /// The master that a leader hint points to runs an earlier build, which does not support the request.
     Unsupported(Refusal),
-    /// The request may not be sent any more.
+    /// `MaySend` has forbidden further attempts.
     Cancelled,
 }
 
@@ -54,7 +54,7 @@ struct Search<'a, Q> {
     heard: Progress,
     /// The result of the last attempt.
     last: Mutex<String>,
-    /// The last refusal for good, while other masters are still being asked.
+    /// The last permanent refusal, while other masters are still being polled.
     refused: Mutex<Option<String>>,
 }
 
@@ -99,7 +99,8 @@ impl Masters {
                     Ok((conn, answer)) => {
                         let learning = self.learn_members(&conn, true);
                         if let Some(learning) = learning.filter(|_| !self.addrs.has_several()) {
-                            // If this leader died before that, nobody could be asked for the next one.
+                            // Wait for the member list: if the only known master died first, its successor
+                            // could not be found.
                             let _ = learning.await;
                         }
                         self.leader.send_replace(Some(conn));
@@ -122,15 +123,15 @@ impl Masters {
         match tokio::time::timeout(limit, find_leader).await {
             Ok(asked) => asked,
             Err(_) => {
-                // A master that refuses says more than others that cannot be reached.
+                // A refusal is a more useful error than a connection failure.
                 let refused = search.refused.lock().expect("never poisoned").take();
                 Attempt::Again(refused.unwrap_or_else(|| search.last.lock().expect("never poisoned").clone()))
             }
         }
     }
 
-    /// Asks one master repeatedly, and the leaders that it names, until one of them leads or the master
-    /// refuses for good.
+    /// Polls one master and follows its leader hints, until a leader replies or the master refuses
+    /// permanently.
     async fn poll_master<Q: Message, A: FromMaster>(
         &self,
         search: &Search<'_, Q>,
@@ -214,7 +215,8 @@ impl Masters {
                 ) =>
             {
                 *search.refused.lock().expect("never poisoned") = Some(format!("{addr} refuses: {refusal}"));
-                // If others name it as the leader, it is asked again: it may only be replacing its certificate.
+                // Allow another visit if a leader hint names this master: it may only be replacing its
+                // certificate.
                 search.visited.lock().expect("never poisoned").retain(|other| *other != addr);
                 return Err(Abort::Refused(refusal));
             }
@@ -225,7 +227,7 @@ impl Masters {
         Ok(again)
     }
 
-    /// A connection to one master: the one that is kept, or a new one.
+    /// Reuses the connection `kept` if possible, or else connects to the master.
     async fn reach(&self, addr: &str, kept: Option<Conn>) -> Result<Conn, NetError> {
         let conn = match kept.filter(|conn| self.is_usable(conn)) {
             Some(conn) => conn,

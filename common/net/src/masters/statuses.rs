@@ -12,7 +12,7 @@ const LIMIT: Duration = Duration::from_millis(500);
 /// A master is asked again for this time before it counts as silent. While it replaces its certificate, callers and the
 /// master may refuse each other.
 const SILENT_AFTER: Duration = Duration::from_secs(1);
-/// Pause before it is asked again.
+/// Pause between two attempts to get a master's status.
 const PAUSE: Duration = Duration::from_millis(100);
 
 impl Masters {

@@ -1,11 +1,11 @@
-//! Handshakes of the serving side. One takes a third of a millisecond of processor time: if a thousand clients came
-//! at once to a server that computes them on its own thread, it would answer nobody else meanwhile.
+//! Server-side TLS handshakes on a thread pool. Each takes a third of a millisecond of CPU time, so a
+//! thousand clients connecting at once would stall a server that ran them on its own thread.
 
 use crate::{Tls, TlsError};
 use std::sync::{Arc, LazyLock};
 use tokio::sync::Semaphore;
 
-/// Handshakes that are computed at the same time.
+/// Limits the number of concurrent handshake computations.
 static PERMITS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     Arc::new(Semaphore::new((cores / 2).max(2)))
@@ -13,21 +13,19 @@ static PERMITS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| {
 
 /// A connection after a step of its handshake.
 pub struct HandshakeStep {
-    /// The connection.
     pub tls: Tls,
-    /// What has to be sent.
+    /// Bytes to send to the peer.
     pub send: Vec<u8>,
-    /// What is left of the received data: a part of a record.
+    /// Received bytes that were not consumed: an incomplete record.
     pub rest: Vec<u8>,
-    /// Whether the handshake is complete.
     pub is_complete: bool,
 }
 
-/// The serving side's part of a handshake that costs processor time, on a few other threads. `hung_up` is asked just
-/// before, so that no time is lost with callers that have given up.
+/// Runs a CPU-intensive step of a server's handshake on the blocking pool. `hung_up` is checked just before,
+/// to skip callers that have disconnected.
 ///
 /// # Errors
-/// With what has to be sent before the connection is closed: it tells the caller the reason.
+/// The error comes with the TLS alert to send before closing the connection.
 pub async fn serve_handshake(
     mut tls: Tls,
     mut received: Vec<u8>,

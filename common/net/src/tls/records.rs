@@ -6,16 +6,16 @@ use ring::aead::{AES_128_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use rustls::kernel::KernelConnection;
 use rustls::{ConnectionTrafficSecrets, Error, ExtractedSecrets};
 
-/// Type and length.
+/// Size of a TLS record header: type, version and length.
 const HEAD_BYTES: usize = 5;
-/// Proves that a record is unchanged.
+/// Size of the AES-GCM authentication tag.
 const TAG_BYTES: usize = 16;
 /// Number of bytes that a record has in addition to its data. One of them is the type of its content.
 pub(crate) const RECORD_EXTRA: usize = HEAD_BYTES + 1 + TAG_BYTES;
 /// The standard allows this many bytes after the head.
 const SEALED_BYTES_MAX: usize = RECORD_BYTES + 256;
 
-/// Types of content.
+/// TLS content types.
 const ALERT: u8 = 21;
 const HANDSHAKE: u8 = 22;
 const DATA: u8 = 23;
@@ -28,7 +28,7 @@ const KEY_UPDATE: [u8; 5] = [24, 0, 0, 1, 0];
 pub(crate) struct Key {
     key: LessSafeKey,
     iv: [u8; NONCE_LEN],
-    /// Number of records that used it.
+    /// Number of records processed with this key: the next sequence number.
     records: u64,
 }
 
@@ -41,7 +41,7 @@ impl Key {
         Ok(Key { key: LessSafeKey::new(key), iv, records })
     }
 
-    /// A number that no other record of this key has.
+    /// The nonce for the next record: the IV combined with the sequence number.
     fn nonce(&mut self) -> Nonce {
         let mut nonce = self.iv;
         let number = &mut nonce[NONCE_LEN - 8..];
@@ -66,7 +66,7 @@ impl Key {
     }
 }
 
-/// Both directions of a connection.
+/// The TLS record layer for both directions of a connection.
 pub(crate) struct Records {
     pub sending: Key,
     receiving: Key,
@@ -79,7 +79,7 @@ pub(crate) struct Records {
 }
 
 impl Records {
-    /// Continues after a handshake.
+    /// Takes over the traffic keys from rustls after the handshake.
     pub fn new<Side: Send + 'static>(
         (keys, mut rustls): (ExtractedSecrets, KernelConnection<Side>),
     ) -> Result<Records, Error> {
@@ -129,7 +129,7 @@ impl Records {
         let nonce = self.receiving.nonce();
         let opened = self.receiving.key.open_in_place(nonce, Aad::from(*head), sealed);
         let padded: &[u8] = opened.map_err(|_| Error::DecryptError)?;
-        // Zeros may follow the type.
+        // Strip the zero padding that may follow the content type.
         let end = padded.iter().rposition(|&byte| byte != 0);
         let (content, data) = end.map_or((0, padded), |end| (padded[end], &padded[..end]));
         let data = match (content, data) {

@@ -16,7 +16,7 @@ pub(crate) type SharedTls = Arc<Mutex<Tls>>;
 const BUFFER_BYTES: usize = 64 * 1024;
 
 thread_local! {
-    /// For records that are received or sent at this moment, on any connection.
+    /// Scratch space for ciphertext, shared by all connections on this thread.
     static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; BUFFER_BYTES]);
 }
 
@@ -29,7 +29,7 @@ fn broken(error: TlsError) -> io::Error {
     }
 }
 
-/// Decrypts what arrives.
+/// Decrypts the incoming stream.
 pub(crate) struct Incoming {
     tls: SharedTls,
     /// The beginning of a record whose end has not arrived yet. After the handshake, it can also contain whole
@@ -40,7 +40,7 @@ pub(crate) struct Incoming {
 }
 
 impl Incoming {
-    /// `received` is what has arrived after the handshake.
+    /// `received` holds any bytes that arrived after the handshake.
     pub fn new(tls: SharedTls, received: Vec<u8>) -> Incoming {
         Incoming { tls, partial: received, more: true }
     }
@@ -79,7 +79,7 @@ impl Incoming {
                         filled += arrived.filled().len();
                         self.more = true;
                     }
-                    // The end, an error, or nothing yet.
+                    // End of stream, an error, or no data yet.
                     done => break done,
                 }
             };
@@ -89,8 +89,8 @@ impl Incoming {
     }
 }
 
-/// Encrypts what is sent. Records must be sent once, and in the order in which they were encrypted. So those
-/// that the socket does not take wait here.
+/// Encrypts the outgoing stream. Records must be sent exactly once and in order, so any that the socket does
+/// not accept are buffered here.
 pub(crate) struct Outgoing {
     tls: SharedTls,
     waiting: Vec<u8>,
@@ -108,8 +108,8 @@ impl Outgoing {
         !self.waiting.is_empty()
     }
 
-    /// Sends what waits, and then `parts`, by `send`. It returns the number of bytes that were encrypted, even
-    /// if the socket did not take all of them. `WouldBlock` means that none were.
+    /// Sends the buffered records, then encrypts and sends `parts`. Returns the number of bytes encrypted,
+    /// even if the socket did not accept all of them. `WouldBlock` means that none were encrypted.
     pub fn write(
         &mut self,
         parts: &[IoSlice],
@@ -147,7 +147,7 @@ impl Outgoing {
         let mut tls = self.tls.lock().expect("never poisoned");
         loop {
             match tls.seal(piece, &mut records[at..]) {
-                // A change of the keys is sent as well.
+                // A key update needs extra space.
                 Err(TlsError::Needs(bytes)) => records.resize(at + bytes, 0),
                 done => return done.map_err(broken),
             }

@@ -3,9 +3,9 @@
 use crate::Principal;
 use bincode::{Decode, Encode};
 
-/// A client that reads or writes reports that at this interval, in milliseconds.
+/// Interval at which an active client reports its load, in milliseconds.
 pub const ACTIVITY_MS: u64 = 2000;
-/// The leader adds up the load of this many seconds.
+/// Length of the window over which the leader sums a client's load.
 pub const CLIENT_LOAD_SECONDS: u64 = 6;
 /// Most clients in a `MasterReply::Clients`.
 pub const LISTED_CLIENTS_MAX: usize = 1000;
@@ -19,7 +19,7 @@ pub struct Counts {
     pub store_requests: u64,
     /// Bytes of files that were read.
     pub read_bytes: u64,
-    /// Bytes of files that were written, without their further replicas.
+    /// Bytes of files that were written, counted once rather than per replica.
     pub written_bytes: u64,
 }
 
@@ -33,12 +33,11 @@ impl Counts {
         }
     }
 
-    /// The sum of both.
     pub fn plus(self, other: Counts) -> Counts {
         self.with(other, u64::saturating_add)
     }
 
-    /// What was counted since these earlier counts.
+    /// The increase of each counter since `earlier`.
     pub fn since(self, earlier: Counts) -> Counts {
         self.with(earlier, u64::saturating_sub)
     }
@@ -48,7 +47,7 @@ impl Counts {
         self.read_bytes.saturating_add(self.written_bytes)
     }
 
-    /// One figure by which clients are compared. It counts 64 KiB like a request.
+    /// A score for ranking clients by load, in which 64 KiB count as one request.
     pub fn weight(self) -> u64 {
         self.master_requests.saturating_add(self.store_requests).saturating_add(self.bytes() >> 16)
     }
@@ -57,65 +56,60 @@ impl Counts {
 /// The process of a client, as it describes itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct Process {
-    /// The name of its program, without arguments.
+    /// The program's name, without arguments.
     pub program: String,
-    /// Its id on its machine.
     pub pid: u32,
-    /// The name of that machine.
     pub host: String,
-    /// The version of its build of Cairn.
+    /// The client's version of Cairn.
     pub build: String,
 }
 
-/// A report of a client.
+/// A client's periodic report of its load.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Activity {
-    /// The process that sends the report.
     pub process: Process,
-    /// What it has done since its last report. The leader ignores `master_requests`, since it counts them itself.
+    /// The load since the previous report. The leader ignores `master_requests`, since it counts them itself.
     pub counts: Counts,
 }
 
-/// A process that is connected to the leader. The callers with one certificate and address that have not described
-/// themselves count as one: those are short commands, and earlier builds.
+/// The load of a process that is connected to the leader. Callers that have sent no `Activity` (short
+/// commands, earlier builds) are merged by certificate and address.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ClientLoad {
-    /// The client in its certificate, if it has one.
+    /// The subject of the client's certificate, if it has one.
     pub who: Option<Principal>,
-    /// The name of that client.
+    /// The client's registered name; empty without a certificate.
     pub name: String,
-    /// Its address, without the port.
+    /// The client's address, without the port.
     pub addr: String,
-    /// Its description.
     pub process: Option<Process>,
-    /// The number of its connections. It is 0 if they have just ended.
+    /// Number of open connections; 0 if the client has just disconnected.
     pub connections: u32,
-    /// What it has done within `CLIENT_LOAD_SECONDS`.
+    /// The load within the last `CLIENT_LOAD_SECONDS`.
     pub counts: Counts,
 }
 
 impl ClientLoad {
-    /// Its name, or what stands for that.
+    /// The client's name, or a placeholder if it has no certificate.
     pub fn shown_name(&self) -> &str {
         if self.name.is_empty() { "(no certificate)" } else { &self.name }
     }
 
-    /// Its address, and the name of its machine.
+    /// The client's address and host name, for display.
     pub fn place(&self) -> String {
         self.process.as_ref().map_or(self.addr.clone(), |process| format!("{} ({})", self.addr, process.host))
     }
 
-    /// Its program, and the id of its process.
+    /// The program name and process id, for display.
     pub fn program(&self) -> String {
         self.process.as_ref().map_or("-".into(), |process| format!("{} [{}]", process.program, process.pid))
     }
 
-    /// The version of its build.
     pub fn build(&self) -> &str {
         self.process.as_ref().map_or("-", |process| &process.build)
     }
 
-    /// Its requests to masters and to stores, and the bytes that it reads and writes, each per second.
+    /// Master requests, store requests, bytes read and bytes written, each per second.
     pub fn rates(&self) -> [f64; 4] {
         let Counts { master_requests, store_requests, read_bytes, written_bytes } = self.counts;
         [master_requests, store_requests, read_bytes, written_bytes]

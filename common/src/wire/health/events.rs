@@ -9,7 +9,7 @@ pub const EVENTS_MAX: usize = 10_000;
 /// Maximum length of each text of an event, in bytes.
 const TEXT_BYTES_MAX: usize = 500;
 
-/// What an event is about. That decides who may see it.
+/// The category of an event, which determines who may see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum EventKind {
     /// A problem has begun, or has become more serious.
@@ -20,7 +20,7 @@ pub enum EventKind {
     Cluster,
     /// Somebody has changed a setting, or destroyed a snapshot or the trash.
     Change,
-    /// Somebody has changed who belongs to the cluster. Only administrators see this kind, and the next.
+    /// Somebody has changed who belongs to the cluster. Only administrators see this kind, and `Refusal`.
     Access,
     /// A caller had no right to do something.
     Refusal,
@@ -40,20 +40,19 @@ impl EventKind {
     }
 }
 
-/// What has happened. The leader makes the texts, and none of them has a control character.
+/// The description of an event. The leader writes the texts, which contain no control characters.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Note {
-    /// What it is about.
     pub kind: EventKind,
     /// The code of a problem, or one like `SNAPSHOT_DELETED`.
     pub code: String,
-    /// The store, master, path or client that it concerns. It is empty for the whole cluster.
+    /// The affected store, master, path or client; empty for the whole cluster.
     pub object: String,
     /// The name of the client or server whose request caused the event. It is empty if no request did.
     pub actor: String,
-    /// The address of that caller. Only administrators get it.
+    /// The actor's address. Only administrators receive it.
     pub from: String,
-    /// All of that in a sentence, without the address.
+    /// The event as a sentence, without the actor's address.
     pub text: String,
 }
 
@@ -64,7 +63,7 @@ impl Note {
         Note { kind, code: code.into(), object: one_line(object), actor, from, text: one_line(text) }
     }
 
-    /// The same with an actor, whose name begins the sentence.
+    /// Adds the actor and its address, and prefixes the sentence with the actor's name.
     pub fn by(self, actor: &str, from: &str) -> Note {
         let (actor, from) = (one_line(actor), one_line(from));
         Note { text: format!("{actor} {}", self.text), actor, from, ..self }
@@ -81,7 +80,7 @@ impl fmt::Display for Note {
     }
 }
 
-/// A text of limited length that can neither begin another line nor change the direction of its own.
+/// Truncates `text`, and escapes control characters, line separators and bidirectional overrides.
 pub fn one_line(text: &str) -> String {
     let mut line = String::new();
     for c in text.chars() {
@@ -103,18 +102,17 @@ pub struct Event {
     pub number: u64,
     /// The time by the leader's clock, in nanoseconds since 1970.
     pub wall_ns: i64,
-    /// What has happened.
     pub note: Note,
 }
 
 /// Which events a caller asks for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct EventQuery {
-    /// Only those with a higher number.
+    /// Only events with a higher number.
     pub after: u64,
-    /// Only those from this time on, in nanoseconds since 1970.
+    /// Only events from this time on, in nanoseconds since 1970.
     pub since_ns: i64,
-    /// Only this many, the last ones.
+    /// Return only this many of the latest events.
     pub last: Option<u32>,
 }
 
@@ -125,7 +123,7 @@ pub struct EventPage {
     pub events: Vec<Event>,
     /// The `after` of the next query.
     pub until: u64,
-    /// Whether that would find more at once.
+    /// Whether more events are available after `until`.
     pub has_more: bool,
 }
 

@@ -1,25 +1,26 @@
-//! Planned stops of masters and chunkservers: whether the cluster can spare one, and the announcement of its downtime.
+//! Planned stops of masters and chunkservers: whether a server can be stopped safely, and the announcement of its downtime.
 
 use crate::Principal;
 use bincode::{Decode, Encode};
 
-/// What a caller wants for one server.
+/// The action of a `MasterRequest::Stop`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum StopWish {
-    /// Only the verdict.
+    /// Only check what stopping the server would cost.
     Ask,
-    /// A maintenance, if the stop costs no more than this. From then on the server counts as down for all other verdicts.
+    /// Begin maintenance if the cost is at most `accepts`. From then on, checks of other servers count this
+    /// server as down.
     Begin {
-        /// Its length in milliseconds.
+        /// Length of the maintenance in milliseconds.
         ms: u64,
         /// The highest cost that the caller accepts.
         accepts: StopCost,
     },
-    /// The end of its maintenance.
+    /// End the server's maintenance.
     End,
 }
 
-/// What the stop of a server would cost, from the least.
+/// The impact of stopping a server, in increasing order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub enum StopCost {
     /// Users would notice only a short pause.
@@ -31,22 +32,22 @@ pub enum StopCost {
     Avoidable,
 }
 
-/// Whether the cluster can spare a server.
+/// The leader's assessment of whether a server can be stopped safely.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct StopVerdict {
     /// The master or chunkserver.
     pub who: Principal,
-    /// Whether it is in service. A master must also have caught up.
+    /// Whether the server is in service. A master must also have caught up.
     pub is_up: bool,
-    /// What is left of its maintenance, in milliseconds; 0 without one.
+    /// Remaining maintenance time in milliseconds; 0 if the server is not in maintenance.
     pub left_ms: u64,
-    /// Number of chunks of which it has a replica.
+    /// Number of chunks with a replica on this server.
     pub chunks: u64,
-    /// Number of these chunks that would be unwritable or unreadable without it.
+    /// Number of chunks that would be unwritable or unreadable without this server.
     pub at_risk: u64,
-    /// What its stop would cost.
+    /// What stopping the server would cost.
     pub cost: StopCost,
-    /// The reason for that cost; empty if there is none.
+    /// The reason for `cost`; empty if the stop costs nothing.
     pub why: String,
 }
 
