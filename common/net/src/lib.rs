@@ -3,6 +3,9 @@
 //! only take their sockets from here. The crate also contains a few settings for sockets, files and disks
 //! that masters and chunkservers share. It knows nothing of the content of messages, except for those that
 //! identify a master.
+//!
+//! The body of a generic function or an `async fn` is compiled again in each crate that uses it. To keep
+//! builds short, large bodies that other crates reach are in non-generic functions that return a `BoxFuture`.
 
 mod connection;
 mod credentials;

@@ -9,12 +9,15 @@ pub(crate) mod join;
 mod search;
 pub(crate) mod statuses;
 
-use crate::{Conn, Distances, Expected, Introduction, NetError, Patience};
+use crate::{Conn, Distances, Expected, Frame, Introduction, NetError, Patience};
 use addresses::Addresses;
 use common::limits::{LOCK_WAIT_MS, MASTER_SILENT_MS, SESSION_MS};
 use common::round_trip::RoundTrip;
-use common::wire::{Caller, FromMaster, Message};
+use common::wire::frame::Kind;
+use common::wire::{self, Caller, Encoded, FromMaster, Message};
 use common::{ClusterId, Code, Refusal};
+use futures::future::BoxFuture;
+use std::any::Any;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -86,9 +89,37 @@ pub enum Unanswered {
     Refused(#[from] Refusal),
 }
 
+/// A request with its types erased, so that retries and the search for the leader are compiled only once.
+struct Request<'a> {
+    message: Encoded,
+    may_send: MaySend<'a>,
+    reply_kind: Kind,
+    decode_reply: DecodeReply,
+}
+
+type DecodeReply = fn(&[u8]) -> Result<Box<dyn AnyReply>, Code>;
+
+impl Request<'_> {
+    fn parse_reply(&self, conn: &Conn, frame: &Frame) -> Result<Box<dyn AnyReply>, NetError> {
+        (self.decode_reply)(conn.reply_body(frame, self.reply_kind)?)
+            .map_err(|code| conn.refused(code.into()))
+    }
+}
+
+/// The part of `FromMaster` that can be used as a trait object.
+trait AnyReply: Any + Send + Sync {
+    fn not_leader(&self) -> Option<(Refusal, Option<&str>)>;
+}
+
+impl<A: FromMaster> AnyReply for A {
+    fn not_leader(&self) -> Option<(Refusal, Option<&str>)> {
+        FromMaster::not_leader(self)
+    }
+}
+
 /// Result of asking the leader or searching for one.
-enum Attempt<A> {
-    Answered(A),
+enum Attempt {
+    Answered(Box<dyn AnyReply>),
     /// There is another leader or none, so the request must be repeated. The text is the reason.
     Again(String),
     /// A permanent refusal, as in `Unanswered::Refused`.
@@ -162,12 +193,14 @@ impl Masters {
     }
 
     /// Connects to one master.
-    pub async fn dial(&self, addr: &str) -> Result<Conn, NetError> {
-        let who = Introduction { cluster: self.cluster(), ..self.who.clone() };
-        match who.caller == Caller::Client {
-            true => Conn::dial_measuring(addr, &who, Expected::Master, DIAL_LIMIT, &self.distances).await,
-            false => Conn::dial_as(addr, &who, Expected::Master, DIAL_LIMIT).await,
-        }
+    pub fn dial<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, Result<Conn, NetError>> {
+        Box::pin(async move {
+            let who = Introduction { cluster: self.cluster(), ..self.who.clone() };
+            match who.caller == Caller::Client {
+                true => Conn::dial_measuring(addr, &who, Expected::Master, DIAL_LIMIT, &self.distances).await,
+                false => Conn::dial_as(addr, &who, Expected::Master, DIAL_LIMIT).await,
+            }
+        })
     }
 
     /// Retries a request until a leader replies or the deadline passes. A deadline that is too short for the
@@ -189,43 +222,62 @@ impl Masters {
         wait: Wait,
         deadline: Instant,
     ) -> Result<A, Unanswered> {
-        self.ask_patiently((request, may_send), wait.patience(), deadline).await
+        self.ask_patiently(request, may_send, wait.patience(), deadline).await
     }
 
     async fn ask_patiently<Q: Message, A: FromMaster>(
         &self,
-        request: (&Q, MaySend<'_>),
+        request: &Q,
+        may_send: MaySend<'_>,
         patience: Patience,
         deadline: Instant,
     ) -> Result<A, Unanswered> {
-        let began = Instant::now();
-        let (mut now, mut last) = (began, None);
-        let late = |last: Option<String>| {
-            let last = last.unwrap_or_else(|| "nobody was asked".into());
-            Err(Unanswered::Late { ms: began.elapsed().as_millis() as u64, last })
+        let request = Request {
+            message: Encoded::new(request),
+            may_send,
+            reply_kind: A::KIND,
+            decode_reply: |body| Ok(Box::new(wire::decode::<A>(body)?)),
         };
-        loop {
-            let round_trip = self.round_trip();
-            let earliest = began + round_trip.for_transfer(Duration::ZERO);
-            let left = deadline.max(earliest).saturating_duration_since(now);
-            if left.is_zero() || deadline <= began {
-                return late(last);
-            }
-            let patience = Patience {
-                quiet: round_trip.for_reply(patience.quiet).min(left),
-                most: round_trip.for_transfer(patience.most).min(left),
+        let reply: Box<dyn Any> = self.retry_until(&request, patience, deadline).await?;
+        Ok(*reply.downcast().expect("`decode_reply` returns this type"))
+    }
+
+    fn retry_until<'a>(
+        &'a self,
+        request: &'a Request<'a>,
+        patience: Patience,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<Box<dyn AnyReply>, Unanswered>> {
+        Box::pin(async move {
+            let began = Instant::now();
+            let (mut now, mut last) = (began, None);
+            let late = |last: Option<String>| {
+                let last = last.unwrap_or_else(|| "nobody was asked".into());
+                Err(Unanswered::Late { ms: began.elapsed().as_millis() as u64, last })
             };
-            let asked = match self.leader() {
-                Some(leader) => self.ask_leader(&leader, request, patience, now).await,
-                None => Box::pin(self.search((None, None), request, patience, left)).await,
-            };
-            match asked {
-                Attempt::Answered(answer) => return Ok(answer),
-                Attempt::Refused(refusal) => return Err(refusal.into()),
-                Attempt::Cancelled => return late(last),
-                Attempt::Again(why) => (now, last) = (Instant::now(), Some(why)),
+            loop {
+                let round_trip = self.round_trip();
+                let earliest = began + round_trip.for_transfer(Duration::ZERO);
+                let left = deadline.max(earliest).saturating_duration_since(now);
+                if left.is_zero() || deadline <= began {
+                    return late(last);
+                }
+                let patience = Patience {
+                    quiet: round_trip.for_reply(patience.quiet).min(left),
+                    most: round_trip.for_transfer(patience.most).min(left),
+                };
+                let asked = match self.leader() {
+                    Some(leader) => self.ask_leader(&leader, request, patience, now).await,
+                    None => Box::pin(self.search(None, None, request, patience, left)).await,
+                };
+                match asked {
+                    Attempt::Answered(answer) => return Ok(answer),
+                    Attempt::Refused(refusal) => return Err(refusal.into()),
+                    Attempt::Cancelled => return late(last),
+                    Attempt::Again(why) => (now, last) = (Instant::now(), Some(why)),
+                }
             }
-        }
+        })
     }
 
     /// Whether further requests can use a connection.
@@ -278,31 +330,31 @@ impl Masters {
     }
 
     /// Asks the known leader. If nothing arrives from it, the other masters are asked, too.
-    async fn ask_leader<Q: Message, A: FromMaster>(
+    async fn ask_leader(
         &self,
         leader: &Conn,
-        request: (&Q, MaySend<'_>),
+        request: &Request<'_>,
         patience: Patience,
         began: Instant,
-    ) -> Attempt<A> {
-        if !request.1() {
+    ) -> Attempt {
+        if !(request.may_send)() {
             return Attempt::Cancelled;
         }
         let rest = || patience.most.saturating_sub(began.elapsed());
         let mut call = std::pin::pin!(async {
-            let answer = leader.send(request.0, 0, vec![]).await?;
-            leader.decode::<A>(Some(answer.await), patience.most)
+            let answer = leader.enqueue(leader.reserve().await?, &request.message, 0, vec![], None)?;
+            request.parse_reply(leader, &answer.await.map_err(|_| leader.closed())?)
         });
         let mut answer = leader.receive_progress().wait(patience, &mut call).await;
         if answer.is_none() && !rest().is_zero() {
             answer = tokio::select! {
                 answer = tokio::time::timeout(rest(), &mut call) => answer.ok(),
-                found = Box::pin(self.search((Some(leader), None), request, patience, rest())) => return found,
+                found = Box::pin(self.search(Some(leader), None, request, patience, rest())) => return found,
             };
         }
         let late = || NetError::Timeout { addr: leader.addr().into(), ms: patience.most.as_millis() as u64 };
         match answer.unwrap_or_else(|| Err(late())) {
-            Ok((answer, _)) => match answer.not_leader() {
+            Ok(answer) => match answer.not_leader() {
                 None => {
                     self.learn_members(leader, false);
                     Attempt::Answered(answer)
@@ -311,7 +363,7 @@ impl Masters {
                     self.forget_leader(leader);
                     match hint.filter(|hint| *hint != leader.addr()) {
                         Some(hint) => {
-                            Box::pin(self.search((None, Some(hint)), request, patience, rest())).await
+                            Box::pin(self.search(None, Some(hint), request, patience, rest())).await
                         }
                         None => Attempt::Again(format!("{}: {refusal}", leader.addr())),
                     }

@@ -349,4 +349,5 @@ impl Peer {
 
 impl Message for Peer {
     const KIND: Kind = Kind::Peer;
+    super::compile_codec_here!();
 }

@@ -495,9 +495,11 @@ pub enum StoreReply {
 
 impl Message for StoreRequest {
     const KIND: Kind = Kind::StoreRequest;
+    super::compile_codec_here!();
 }
 impl Message for StoreReply {
     const KIND: Kind = Kind::StoreReply;
+    super::compile_codec_here!();
 }
 impl FromMaster for StoreReply {
     fn not_leader(&self) -> Option<(Refusal, Option<&str>)> {

@@ -88,6 +88,7 @@ pub enum ClientChunk {
 
 impl Message for ClientChunk {
     const KIND: Kind = Kind::ClientChunk;
+    super::compile_codec_here!();
 }
 
 /// Proves to one store that a client may read or write one chunk in one epoch. Masters add it to their answers
@@ -115,6 +116,7 @@ pub struct LimitedRequest {
 
 impl Message for LimitedRequest {
     const KIND: Kind = Kind::LimitedRequest;
+    super::compile_codec_here!();
 }
 
 /// Responses of stores to clients.
@@ -208,4 +210,5 @@ impl SegmentRange {
 
 impl Message for ClientChunkReply {
     const KIND: Kind = Kind::ClientChunkReply;
+    super::compile_codec_here!();
 }

@@ -527,6 +527,7 @@ impl MasterReply {
 
 impl Message for MasterRequest {
     const KIND: Kind = Kind::MasterRequest;
+    super::compile_codec_here!();
 
     /// Unknown trailing fields must not be ignored in mutations or access requests: the master would log an
     /// incomplete change, or grant rights without a restriction.
@@ -536,6 +537,7 @@ impl Message for MasterRequest {
 }
 impl Message for MasterReply {
     const KIND: Kind = Kind::MasterReply;
+    super::compile_codec_here!();
 }
 impl FromMaster for MasterReply {
     fn not_leader(&self) -> Option<(Refusal, Option<&str>)> {

@@ -48,17 +48,44 @@ pub trait Message: Encode + Decode<()> {
     fn can_gain_fields(&self) -> bool {
         true
     }
+
+    /// The same bytes as `to_vec`. Unlike `encode`, this does not check the length.
+    fn to_body(&self) -> Vec<u8> {
+        to_vec(self)
+    }
+
+    /// The codec behind `decode`: returns the message, and whether all of `body` was consumed.
+    fn from_body(body: &[u8]) -> Result<(Self, bool), Code> {
+        from_start(body, DECODE_BYTES_MAX)
+    }
 }
 
+/// Overrides the codec methods of `Message` with non-generic copies. The default methods are generic over
+/// `Self`, so every crate that uses a message would compile its codec again.
+macro_rules! compile_codec_here {
+    () => {
+        #[inline(never)]
+        fn to_body(&self) -> Vec<u8> {
+            $crate::wire::to_vec(self)
+        }
+
+        #[inline(never)]
+        fn from_body(body: &[u8]) -> Result<(Self, bool), $crate::Code> {
+            $crate::wire::from_start(body, $crate::wire::DECODE_BYTES_MAX)
+        }
+    };
+}
+use compile_codec_here;
+
 /// A response of a master.
-pub trait FromMaster: Message {
+pub trait FromMaster: Message + Send + Sync + 'static {
     /// If this master is not the leader: the reason, and the address of the leader if it knows one.
     fn not_leader(&self) -> Option<(Refusal, Option<&str>)>;
 }
 
 /// The body of `message`. It panics if the body is longer than its kind allows, which is a bug of the sender.
 pub fn encode<M: Message>(message: &M) -> Vec<u8> {
-    let body = to_vec(message);
+    let body = message.to_body();
     assert!(body.len() <= M::KIND.body_bytes_max(), "{:?} body too long: {}", M::KIND, body.len());
     body
 }
@@ -68,7 +95,7 @@ pub fn decode<M: Message>(body: &[u8]) -> Result<M, Code> {
     if body.len() > M::KIND.body_bytes_max() {
         return Err(Code::TooLong);
     }
-    let (message, is_all) = from_start::<M>(body, DECODE_BYTES_MAX)?;
+    let (message, is_all) = M::from_body(body)?;
     if is_all || message.can_gain_fields() { Ok(message) } else { Err(Code::BadBody) }
 }
 
@@ -111,22 +138,39 @@ pub fn frame<M: Message>(
     message: &M,
     payload_len: usize,
 ) -> Vec<u8> {
-    let body = encode(message);
-    assert!(payload_len <= M::KIND.payload_bytes_max(), "payload too long: {payload_len}");
-    let header = Header {
-        kind: M::KIND,
-        cluster,
-        request,
-        epoch,
-        snapshot: 0,
-        body_len: body.len() as u32,
-        payload_len: payload_len as u32,
-        body_crc: crate::checksum::crc32c(&body),
-    };
-    let mut out = Vec::with_capacity(HEADER_BYTES + body.len());
-    out.extend_from_slice(&header.encode());
-    out.extend_from_slice(&body);
-    out
+    Encoded::new(message).frame(cluster, request, epoch, payload_len)
+}
+
+/// An encoded message of any kind, so that the code that sends it need not be generic.
+pub struct Encoded {
+    kind: Kind,
+    body: Vec<u8>,
+}
+
+impl Encoded {
+    pub fn new<M: Message>(message: &M) -> Encoded {
+        Encoded { kind: M::KIND, body: encode(message) }
+    }
+
+    /// Header and body of a frame with this message. The payload is sent after them.
+    pub fn frame(&self, cluster: ClusterId, request: u64, epoch: u64, payload_len: usize) -> Vec<u8> {
+        let body = &self.body;
+        assert!(payload_len <= self.kind.payload_bytes_max(), "payload too long: {payload_len}");
+        let header = Header {
+            kind: self.kind,
+            cluster,
+            request,
+            epoch,
+            snapshot: 0,
+            body_len: body.len() as u32,
+            payload_len: payload_len as u32,
+            body_crc: crate::checksum::crc32c(body),
+        };
+        let mut out = Vec::with_capacity(HEADER_BYTES + body.len());
+        out.extend_from_slice(&header.encode());
+        out.extend_from_slice(body);
+        out
+    }
 }
 
 /// Sets the snapshot number in a frame's header.
@@ -173,12 +217,15 @@ pub struct HelloOk {
 
 impl Message for Hello {
     const KIND: Kind = Kind::Hello;
+    compile_codec_here!();
 }
 impl Message for HelloOk {
     const KIND: Kind = Kind::HelloOk;
+    compile_codec_here!();
 }
 impl Message for Refusal {
     const KIND: Kind = Kind::Refused;
+    compile_codec_here!();
 }
 
 impl Hello {

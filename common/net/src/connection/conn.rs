@@ -8,7 +8,7 @@ use crate::{Credential, Credentials, Expected, Frame, NetError, Patience, Progre
 use bytes::Bytes;
 use common::round_trip::RoundTrip;
 use common::wire::frame::Kind;
-use common::wire::{self, Caller, Message};
+use common::wire::{self, Caller, Encoded, Message};
 use common::{ClusterId, Code, PeerIdentity, Refusal};
 use futures::future::BoxFuture;
 use std::collections::HashMap;
@@ -217,8 +217,20 @@ impl Conn {
         payload: Payload,
         limit: Duration,
     ) -> Result<(R, Frame), NetError> {
-        let answer = self.send(message, epoch, payload).await?;
-        self.answer(answer, limit).await
+        self.decode(self.call_encoded(&Encoded::new(message), epoch, payload, limit).await?)
+    }
+
+    pub(crate) fn call_encoded<'a>(
+        &'a self,
+        message: &'a Encoded,
+        epoch: u64,
+        payload: Payload,
+        limit: Duration,
+    ) -> BoxFuture<'a, Result<Frame, NetError>> {
+        Box::pin(async move {
+            let answer = self.enqueue(self.reserve().await?, message, epoch, payload, None)?;
+            self.receive(answer, limit).await
+        })
     }
 
     /// Sends a request and returns a receiver for the answer. Requests are sent in the order of the calls.
@@ -239,7 +251,22 @@ impl Conn {
         payload: Payload,
         progress: Option<Progress>,
     ) -> Result<oneshot::Receiver<Frame>, NetError> {
-        let slot = self.queue.reserve().await.map_err(|_| self.closed())?;
+        self.enqueue(self.reserve().await?, &Encoded::new(message), epoch, payload, progress)
+    }
+
+    /// Waits for space in the send queue.
+    pub(crate) async fn reserve(&self) -> Result<mpsc::Permit<'_, Queued>, NetError> {
+        self.queue.reserve().await.map_err(|_| self.closed())
+    }
+
+    pub(crate) fn enqueue(
+        &self,
+        slot: mpsc::Permit<'_, Queued>,
+        message: &Encoded,
+        epoch: u64,
+        payload: Payload,
+        progress: Option<Progress>,
+    ) -> Result<oneshot::Receiver<Frame>, NetError> {
         let request = self.shared.next.fetch_add(1, Ordering::Relaxed);
         let (tx, rx) = oneshot::channel();
         // Write the frame directly if there is no other frame to batch it with. A thread outside the runtime
@@ -255,7 +282,7 @@ impl Conn {
             None => return Err(self.closed()),
         };
         let len = payload.iter().map(|p| p.len()).sum();
-        let frame = wire::frame(self.shared.cluster, request, epoch, message, len);
+        let frame = message.frame(self.shared.cluster, request, epoch, len);
         let head = wire::with_snapshot(frame, self.shared.snapshot.load(Ordering::Acquire));
         self.shared.out.put(slot, (head.into(), payload), alone);
         Ok(rx)
@@ -267,9 +294,13 @@ impl Conn {
         answer: oneshot::Receiver<Frame>,
         limit: Duration,
     ) -> Result<(R, Frame), NetError> {
+        self.decode(self.receive(answer, limit).await?)
+    }
+
+    async fn receive(&self, answer: oneshot::Receiver<Frame>, limit: Duration) -> Result<Frame, NetError> {
         let limit = self.round_trip().for_transfer(limit);
-        let answer = tokio::time::timeout(limit, answer).await.ok();
-        self.decode(answer, limit)
+        let answer = tokio::time::timeout(limit, answer).await.map_err(|_| late(self.addr(), limit))?;
+        answer.map_err(|_| self.closed())
     }
 
     /// Like `answer`, but waits as long as there is progress, within the limits of `patience`.
@@ -282,33 +313,29 @@ impl Conn {
         let round_trip = self.round_trip();
         let [quiet, most] = [patience.quiet, patience.most].map(|floor| round_trip.for_transfer(floor));
         let patience = Patience { quiet, most };
-        self.decode(progress.wait(patience, answer).await, patience.quiet)
+        let answer = progress.wait(patience, answer).await.ok_or_else(|| late(self.addr(), quiet))?;
+        self.decode(answer.map_err(|_| self.closed())?)
     }
 
-    /// Decodes an answer. `None` means that there was none within `limit`.
-    pub(crate) fn decode<R: Message>(
-        &self,
-        answer: Option<Result<Frame, oneshot::error::RecvError>>,
-        limit: Duration,
-    ) -> Result<(R, Frame), NetError> {
-        let addr = || self.shared.addr.clone();
-        let frame = match answer {
-            Some(Ok(frame)) => frame,
-            Some(Err(_)) => return Err(self.closed()),
-            None => return Err(late(self.addr(), limit)),
-        };
-        let refused = |refusal| NetError::Refused { addr: addr(), refusal };
-        if frame.header.kind == Kind::Refused {
-            return Err(refused(wire::decode(&frame.body).unwrap_or_else(Refusal::from)));
-        }
-        if frame.header.kind != R::KIND {
-            return Err(refused(Code::Unexpected.into()));
-        }
-        let message = wire::decode(&frame.body).map_err(|code| refused(code.into()))?;
-        Ok((message, frame))
+    fn decode<R: Message>(&self, frame: Frame) -> Result<(R, Frame), NetError> {
+        let message = wire::decode(self.reply_body(&frame, R::KIND)?);
+        Ok((message.map_err(|code| self.refused(code.into()))?, frame))
     }
 
-    fn closed(&self) -> NetError {
+    /// The body of a reply. Fails if the frame is a refusal, or not of the `expected` kind.
+    pub(crate) fn reply_body<'a>(&self, frame: &'a Frame, expected: Kind) -> Result<&'a [u8], NetError> {
+        match frame.header.kind {
+            Kind::Refused => Err(self.refused(wire::decode(&frame.body).unwrap_or_else(Refusal::from))),
+            kind if kind == expected => Ok(&frame.body),
+            _ => Err(self.refused(Code::Unexpected.into())),
+        }
+    }
+
+    pub(crate) fn refused(&self, refusal: Refusal) -> NetError {
+        NetError::Refused { addr: self.addr().into(), refusal }
+    }
+
+    pub(crate) fn closed(&self) -> NetError {
         let addr = self.shared.addr.clone();
         match self.shared.last_refusal.lock().expect("never poisoned").clone() {
             Some(refusal) => NetError::Refused { addr, refusal },

@@ -10,6 +10,7 @@ use common::limits::CONNS_MAX;
 use common::wire::frame::Kind;
 use common::wire::{self, Message};
 use common::{ClusterId, Code, PeerIdentity, Principal, Refusal};
+use futures::future::BoxFuture;
 use socket2::SockRef;
 use std::net::Shutdown;
 use std::pin::Pin;
@@ -79,6 +80,19 @@ pub trait Handler: Send + Sync + 'static {
     fn handle(&self, state: &mut Self::State, frame: Frame) -> ReplyFuture;
 }
 
+/// A `Handler` with its type erased, so that the server is compiled only once.
+pub(crate) trait AnyHandler: Send + Sync {
+    /// The request handler for a new connection, which owns the connection's state.
+    fn for_connection(&self, peer: &Peer) -> Box<dyn FnMut(Frame) -> ReplyFuture + Send + '_>;
+}
+
+impl<H: Handler> AnyHandler for H {
+    fn for_connection(&self, peer: &Peer) -> Box<dyn FnMut(Frame) -> ReplyFuture + Send + '_> {
+        let mut state = self.connected_as(peer);
+        Box::new(move |frame| self.handle(&mut state, frame))
+    }
+}
+
 /// Serves connections, by TCP and from the same host by a unix socket. It never returns.
 pub async fn serve<H: Handler>(listener: TcpListener, cluster: ClusterId, handler: Arc<H>) {
     serve_as(listener, cluster, Credentials::default(), handler).await;
@@ -91,6 +105,15 @@ pub async fn serve_as<H: Handler>(
     with: Credentials,
     handler: Arc<H>,
 ) {
+    serve_boxed(listener, cluster, with, handler).await;
+}
+
+fn serve_boxed(
+    listener: TcpListener,
+    cluster: ClusterId,
+    with: Credentials,
+    handler: Arc<dyn AnyHandler>,
+) -> BoxFuture<'static, ()> {
     let files = crate::host::files::open_max();
     let conns = crate::host::files::conns_max(CONNS_MAX, files, 1);
     if conns < CONNS_MAX {
@@ -100,15 +123,15 @@ pub async fn serve_as<H: Handler>(
             "the limit on open files (ulimit -n) is low: further connections have to wait"
         );
     }
-    serve_some(listener, cluster, with, handler, conns).await;
+    Box::pin(serve_some(listener, cluster, with, handler, conns))
 }
 
 /// Like `serve_as`, with at most this many connections of members at a time.
-pub(crate) async fn serve_some<H: Handler>(
+pub(crate) async fn serve_some(
     listener: TcpListener,
     cluster: ClusterId,
     with: Credentials,
-    handler: Arc<H>,
+    handler: Arc<dyn AnyHandler>,
     conns: usize,
 ) {
     if let Err(error) = crate::tune(SockRef::from(&listener)) {
@@ -179,11 +202,11 @@ impl ReplyQueue {
 
 /// Serves a connection until it ends. The caller occupies the slot `place` until it has authenticated as a
 /// member.
-async fn connection<H: Handler>(
+async fn connection(
     (read, mut write): (ReadHalf, WriteHalf),
     cluster: ClusterId,
     with: &Credentials,
-    handler: Arc<H>,
+    handler: Arc<dyn AnyHandler>,
     place: Place,
     limits: &Limits,
 ) {
@@ -239,13 +262,13 @@ async fn connection<H: Handler>(
 }
 
 /// Answers requests until the caller sends no more.
-async fn answer_requests<H: Handler>(
+async fn answer_requests(
     read: &mut BufReader<ReadHalf>,
     peer: &Peer,
     answers: ReplyQueue,
-    handler: &H,
+    handler: &dyn AnyHandler,
 ) {
-    let mut state = handler.connected_as(peer);
+    let mut handle = handler.for_connection(peer);
     let requests_max =
         if peer.identity == PeerIdentity::Stranger { STRANGER_REQUESTS_MAX } else { usize::MAX };
     for _ in 0..requests_max {
@@ -258,7 +281,7 @@ async fn answer_requests<H: Handler>(
         };
         let Ok(permit) = answers.in_flight.clone().acquire_owned().await else { return };
         let request = frame.header.request;
-        let mut served = handler.handle(&mut state, frame);
+        let mut served = handle(frame);
         // Most requests are answered without waiting, and need no task. If one waits, a new task continues
         // it.
         let begun = served.as_mut().poll(&mut Context::from_waker(Waker::noop()));

@@ -8,7 +8,7 @@ use common::wire::Caller;
 use common::wire::access::{AccessReply, AccessRequest, Applicant, Role};
 use common::wire::client_master::{MasterReply, MasterRequest};
 use common::{Code, Principal, PublicKey, Refusal, Secret};
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -37,13 +37,17 @@ pub enum Standing {
 
 /// Asks all of these masters whether they accept a certificate. One of them may be a server of another cluster by now,
 /// so a refusal counts only if no other master accepts it.
-pub async fn standing(credential: &Arc<Credential>, masters: &[String]) -> Standing {
+pub fn standing<'a>(credential: &'a Arc<Credential>, masters: &'a [String]) -> BoxFuture<'a, Standing> {
+    Box::pin(poll_standing(credential, masters))
+}
+
+async fn poll_standing(credential: &Arc<Credential>, addrs: &[String]) -> Standing {
     let Some(who) = credential.principal() else { return Standing::Unknown };
     let (cluster, credentials) = (credential.cluster(), Some(credential.clone()).into());
     let who = Introduction { caller: caller(who), cluster, credentials, snapshot: Arc::default() };
-    let masters = (Masters::new_as(who, vec![]), masters);
+    let masters = Masters::new_as(who, vec![]);
     let ask = async |addr: &String| {
-        let conn = masters.0.dial(addr).await?;
+        let conn = masters.dial(addr).await?;
         let request = MasterRequest::Access(AccessRequest::Certify);
         Ok(conn.call::<_, MasterReply>(&request, 0, vec![], STANDING_LIMIT).await?.0)
     };
@@ -66,7 +70,7 @@ pub async fn standing(credential: &Arc<Credential>, masters: &[String]) -> Stand
     };
     let end = Instant::now() + ASKED_FOR;
     loop {
-        let answers = join_all(masters.1.iter().map(ask)).await.into_iter().map(judge);
+        let answers = join_all(addrs.iter().map(ask)).await.into_iter().map(judge);
         match answers.min_by_key(rank) {
             // The masters may be electing a leader.
             Some(Standing::Unknown) if Instant::now() < end => tokio::time::sleep(ASKED_AGAIN).await,
@@ -121,7 +125,11 @@ fn reason(refusal: &Refusal) -> String {
 ///
 /// # Errors
 /// The host is no member, unless an answer was lost.
-pub async fn join(token: &Token, role: Role, path: &Path) -> Result<Principal, JoinError> {
+pub fn join<'a>(token: &'a Token, role: Role, path: &'a Path) -> BoxFuture<'a, Result<Principal, JoinError>> {
+    Box::pin(obtain_certificate(token, role, path))
+}
+
+async fn obtain_certificate(token: &Token, role: Role, path: &Path) -> Result<Principal, JoinError> {
     let fail = |error: String| JoinError::File(format!("{}: {error}", path.display()));
     let secret = match read(path, token).map_err(fail)? {
         Found::Member(who) => return Ok(who),

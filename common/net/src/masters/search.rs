@@ -1,9 +1,9 @@
 //! Searches for the leader: asks all masters, and those that they name, until one of them answers the request.
 
-use super::{Attempt, DIAL_LIMIT, Masters, MaySend};
+use super::{AnyReply, Attempt, DIAL_LIMIT, Masters, Request};
 use crate::{Conn, NetError, Patience, Progress};
-use common::wire::{FromMaster, Message};
 use common::{Code, Refusal};
+use futures::FutureExt;
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::sync::Mutex;
 use std::time::Duration;
@@ -30,8 +30,8 @@ enum Abort {
 }
 
 /// Result of asking one master.
-enum Visited<A> {
-    Answered(Conn, A),
+enum Visited {
+    Answered(Conn, Box<dyn AnyReply>),
     /// The master does not lead or did not answer. Contains the connection to it, if there is one, and the
     /// leader that it named.
     Again {
@@ -41,9 +41,8 @@ enum Visited<A> {
 }
 
 /// One search for a leader.
-struct Search<'a, Q> {
-    request: &'a Q,
-    may_send: MaySend<'a>,
+struct Search<'a> {
+    request: &'a Request<'a>,
     /// Maximum time to wait for the answer of one master.
     most: Duration,
     /// A leader that has already been asked and is silent.
@@ -61,20 +60,20 @@ struct Search<'a, Q> {
 impl Masters {
     /// Asks all masters except for `silent` until one of them leads and answers, beginning with `first`. One
     /// task searches at a time, and the others use its result.
-    pub(super) async fn search<Q: Message, A: FromMaster>(
+    pub(super) async fn search(
         &self,
-        (silent, first): (Option<&Conn>, Option<&str>),
-        (request, may_send): (&Q, MaySend<'_>),
+        silent: Option<&Conn>,
+        first: Option<&str>,
+        request: &Request<'_>,
         patience: Patience,
         limit: Duration,
-    ) -> Attempt<A> {
+    ) -> Attempt {
         let mut found = self.leader.subscribe();
         let other = |leader: &Option<Conn>| {
             leader.as_ref().is_some_and(|now| self.is_usable(now) && silent.is_none_or(|old| !now.is(old)))
         };
         let search = Search {
             request,
-            may_send,
             most: patience.most,
             silent: silent.map(Conn::addr),
             visited: Mutex::default(),
@@ -132,12 +131,12 @@ impl Masters {
 
     /// Polls one master and follows its leader hints, until a leader replies or the master refuses
     /// permanently.
-    async fn poll_master<Q: Message, A: FromMaster>(
+    async fn poll_master(
         &self,
-        search: &Search<'_, Q>,
+        search: &Search<'_>,
         addr: &str,
         after: Duration,
-    ) -> Result<(Conn, A), Abort> {
+    ) -> Result<(Conn, Box<dyn AnyReply>), Abort> {
         tokio::time::sleep(after).await;
         let mut kept = None;
         let mut pause = PAUSE.0;
@@ -174,12 +173,7 @@ impl Masters {
 
     /// Asks one master once, unless another part of this search is asking it already. It uses the connection
     /// `kept` if there is one.
-    async fn visit<Q: Message, A: FromMaster>(
-        &self,
-        search: &Search<'_, Q>,
-        addr: &str,
-        kept: Option<Conn>,
-    ) -> Result<Visited<A>, Abort> {
+    async fn visit(&self, search: &Search<'_>, addr: &str, kept: Option<Conn>) -> Result<Visited, Abort> {
         {
             let mut visited = search.visited.lock().expect("never poisoned");
             if visited.iter().any(|other| other == addr) {
@@ -188,8 +182,8 @@ impl Masters {
             visited.push(addr.into());
         }
         let answer = match self.reach(addr, kept).await {
-            Ok(_) if !(search.may_send)() => return Err(Abort::Cancelled),
-            Ok(conn) => self.call::<Q, A>(search, conn).await,
+            Ok(_) if !(search.request.may_send)() => return Err(Abort::Cancelled),
+            Ok(conn) => self.call(search, conn).await,
             Err(e) => Err(e),
         };
         let (said, again) = match answer {
@@ -246,17 +240,14 @@ impl Masters {
         if *cluster == conn.cluster() {
             return Ok(());
         }
-        let refusal = Refusal::new(Code::WrongCluster, conn.cluster());
-        Err(NetError::Refused { addr: conn.addr().into(), refusal })
+        Err(conn.refused(Refusal::new(Code::WrongCluster, conn.cluster())))
     }
 
     /// Asks one master. If it does not refuse at once, it is assumed to be the leader in the meantime.
-    async fn call<Q: Message, A: FromMaster>(
-        &self,
-        search: &Search<'_, Q>,
-        conn: Conn,
-    ) -> Result<(Conn, A), NetError> {
-        let mut call = Box::pin(conn.call::<_, A>(search.request, 0, vec![], search.most));
+    async fn call(&self, search: &Search<'_>, conn: Conn) -> Result<(Conn, Box<dyn AnyReply>), NetError> {
+        let mut call = conn
+            .call_encoded(&search.request.message, 0, vec![], search.most)
+            .map(|frame| search.request.parse_reply(&conn, &frame?));
         let answer = match tokio::time::timeout(conn.round_trip().for_reply(REFUSES_WITHIN), &mut call).await
         {
             Ok(answer) => answer,
@@ -270,6 +261,6 @@ impl Masters {
             }
         };
         drop(call);
-        Ok((conn, answer?.0))
+        Ok((conn, answer?))
     }
 }

@@ -3,7 +3,7 @@
 use crate::masters::Masters;
 use common::no_leader::latest;
 use common::wire::client_master::Status;
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -17,17 +17,19 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 impl Masters {
     /// The state of one master; `None` if it does not answer.
-    pub async fn status_of(&self, addr: &str) -> Option<Status> {
-        let began = Instant::now();
-        loop {
-            let answer = self.ask_status(addr).await;
-            if answer.is_some()
-                || began.elapsed() + PAUSE >= self.distances().to(addr).for_reply(SILENT_AFTER)
-            {
-                return answer;
+    pub fn status_of<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, Option<Status>> {
+        Box::pin(async move {
+            let began = Instant::now();
+            loop {
+                let answer = self.ask_status(addr).await;
+                if answer.is_some()
+                    || began.elapsed() + PAUSE >= self.distances().to(addr).for_reply(SILENT_AFTER)
+                {
+                    return answer;
+                }
+                tokio::time::sleep(PAUSE).await;
             }
-            tokio::time::sleep(PAUSE).await;
-        }
+        })
     }
 
     /// Asks once, on a new connection.
@@ -36,14 +38,16 @@ impl Masters {
     }
 
     /// The states of all masters that answer, by id: those at these addresses, and those that they name.
-    pub async fn statuses(&self, known: &[String]) -> BTreeMap<u64, Status> {
-        let mut answers = self.statuses_at(known).await;
-        let members = latest(&answers).map_or(vec![], |status| status.masters.clone());
-        let others = members.into_iter().filter(|(id, ..)| !answers.contains_key(id));
-        let others = others.map(|(_, addr, _)| addr).filter(|addr| !known.contains(addr));
-        let others: Vec<String> = others.collect();
-        answers.extend(self.statuses_at(&others).await);
-        answers
+    pub fn statuses<'a>(&'a self, known: &'a [String]) -> BoxFuture<'a, BTreeMap<u64, Status>> {
+        Box::pin(async move {
+            let mut answers = self.statuses_at(known).await;
+            let members = latest(&answers).map_or(vec![], |status| status.masters.clone());
+            let others = members.into_iter().filter(|(id, ..)| !answers.contains_key(id));
+            let others = others.map(|(_, addr, _)| addr).filter(|addr| !known.contains(addr));
+            let others: Vec<String> = others.collect();
+            answers.extend(self.statuses_at(&others).await);
+            answers
+        })
     }
 
     async fn statuses_at(&self, addrs: &[String]) -> BTreeMap<u64, Status> {

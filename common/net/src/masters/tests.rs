@@ -129,8 +129,7 @@ async fn a_leader_that_refuses_callers_for_a_moment_is_found() {
 }
 
 async fn ask(masters: &Masters) -> Result<MasterReply, Unanswered> {
-    let stores = (&MasterRequest::Stores, ALWAYS);
-    let asked = masters.ask_patiently(stores, PATIENCE, Instant::now() + LIMIT * 2);
+    let asked = masters.ask_patiently(&MasterRequest::Stores, ALWAYS, PATIENCE, Instant::now() + LIMIT * 2);
     tokio::time::timeout(LIMIT, asked).await.expect("in time")
 }
 
@@ -241,7 +240,7 @@ async fn a_request_that_only_the_leader_does_not_know_is_refused() {
     let group = group(0, usize::MAX).await;
     let masters = Masters::new(Caller::Client, group.addrs.clone(), CLUSTER);
     let answer: Result<MasterReply, _> =
-        masters.ask_patiently((&MasterRequest::Stops, ALWAYS), PATIENCE, Instant::now() + LIMIT).await;
+        masters.ask_patiently(&MasterRequest::Stops, ALWAYS, PATIENCE, Instant::now() + LIMIT).await;
     assert!(matches!(&answer, Err(Unanswered::Refused(r)) if r.code == Code::BadBody), "{answer:?}");
 }
 
@@ -251,7 +250,7 @@ async fn a_request_that_the_masters_do_not_know_is_refused_at_once_and_the_leade
     let masters = Masters::new(Caller::Client, group.addrs.clone(), CLUSTER);
     let figures = MasterRequest::Figures { after_ms: 0, limit: 2 };
     let ask_figures = async || {
-        let answer = masters.ask_patiently((&figures, ALWAYS), PATIENCE, Instant::now() + LIMIT * 2);
+        let answer = masters.ask_patiently(&figures, ALWAYS, PATIENCE, Instant::now() + LIMIT * 2);
         let answer: Result<MasterReply, _> = tokio::time::timeout(LIMIT, answer).await.expect("in time");
         assert!(matches!(&answer, Err(Unanswered::Refused(r)) if r.code == Code::BadBody), "{answer:?}");
     };
@@ -294,8 +293,7 @@ async fn a_request_that_nobody_answers_ends_at_its_deadline() {
     let masters = Masters::new(Caller::Client, group.addrs[..2].to_vec(), CLUSTER);
     group.silent.store(2, Ordering::SeqCst);
     let deadline = Instant::now() + Duration::from_millis(300);
-    let stores = (&MasterRequest::Stores, ALWAYS);
-    let asked = masters.ask_patiently::<_, MasterReply>(stores, PATIENCE, deadline);
+    let asked = masters.ask_patiently::<_, MasterReply>(&MasterRequest::Stores, ALWAYS, PATIENCE, deadline);
     let asked = tokio::time::timeout(LIMIT, asked).await.expect("in time");
     assert!(matches!(asked, Err(Unanswered::Late { .. })), "{asked:?}");
 }
@@ -316,7 +314,8 @@ async fn a_request_that_may_not_be_sent_again_is_given_up_at_once() {
         let may_send = || attempts.fetch_add(1, Ordering::SeqCst) < 3;
         let patience = Patience { most: Duration::from_millis(200), ..PATIENCE };
         let asks = masters.ask_patiently::<_, MasterReply>(
-            (&MasterRequest::Stores, &may_send),
+            &MasterRequest::Stores,
+            &may_send,
             patience,
             Instant::now() + LIMIT * 2,
         );

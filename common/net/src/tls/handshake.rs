@@ -2,6 +2,7 @@
 //! thousand clients connecting at once would stall a server that ran them on its own thread.
 
 use crate::{Tls, TlsError};
+use futures::future::BoxFuture;
 use std::sync::{Arc, LazyLock};
 use tokio::sync::Semaphore;
 
@@ -27,27 +28,37 @@ pub struct HandshakeStep {
 /// # Errors
 /// The error comes with the TLS alert to send before closing the connection.
 pub async fn serve_handshake(
+    tls: Tls,
+    received: Vec<u8>,
+    hung_up: impl FnMut() -> bool + Send + 'static,
+) -> Result<HandshakeStep, (TlsError, Vec<u8>)> {
+    step_on_pool(tls, received, Box::new(hung_up)).await
+}
+
+fn step_on_pool(
     mut tls: Tls,
     mut received: Vec<u8>,
-    mut hung_up: impl FnMut() -> bool + Send + 'static,
-) -> Result<HandshakeStep, (TlsError, Vec<u8>)> {
-    let broken = |text: &str| (TlsError::Broken(text.into()), vec![]);
-    let permit = PERMITS.clone().acquire_owned().await.map_err(|_| broken("the process ends"))?;
-    let compute = move || {
-        let _permit = permit;
-        if hung_up() {
-            return Err(broken("the caller has hung up"));
-        }
-        let mut send = vec![];
-        match tls.shake(&mut received, &mut send) {
-            Ok((taken, is_complete)) => {
-                received.drain(..taken);
-                Ok(HandshakeStep { tls, send, rest: received, is_complete })
+    mut hung_up: Box<dyn FnMut() -> bool + Send>,
+) -> BoxFuture<'static, Result<HandshakeStep, (TlsError, Vec<u8>)>> {
+    Box::pin(async move {
+        let broken = |text: &str| (TlsError::Broken(text.into()), vec![]);
+        let permit = PERMITS.clone().acquire_owned().await.map_err(|_| broken("the process ends"))?;
+        let compute = move || {
+            let _permit = permit;
+            if hung_up() {
+                return Err(broken("the caller has hung up"));
             }
-            Err(error) => Err((error, send)),
-        }
-    };
-    tokio::task::spawn_blocking(compute).await.map_err(|_| broken("the process ends"))?
+            let mut send = vec![];
+            match tls.shake(&mut received, &mut send) {
+                Ok((taken, is_complete)) => {
+                    received.drain(..taken);
+                    Ok(HandshakeStep { tls, send, rest: received, is_complete })
+                }
+                Err(error) => Err((error, send)),
+            }
+        };
+        tokio::task::spawn_blocking(compute).await.map_err(|_| broken("the process ends"))?
+    })
 }
 
 #[cfg(test)]
