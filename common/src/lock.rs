@@ -173,7 +173,7 @@ mod tests {
         fn ranges_match_a_model_of_single_bytes(
             base in prop::sample::select(&BASES[..]),
             steps in prop::collection::vec((0..3u8, 0..12u64, 0..12u64, any::<bool>()), 0..40),
-            (a, b, exclusive) in (0..12u64, 0..12u64, any::<bool>()),
+            a in 0..12u64, b in 0..12u64, exclusive in any::<bool>(),
         ) {
             let (mut ranges, mut model): (LockRanges, Bytes) = (LockRanges::default(), [None; 12]);
             for (what, a, b, exclusive) in steps {

@@ -272,7 +272,7 @@ pub struct Page {
 impl Page {
     /// Adds the value of a gauge or counter. `labels` are the values of its labels, in the table's order.
     pub fn add(&mut self, metric: &Metric, labels: &[&str], value: impl Display) {
-        self.line(metric, "", (labels, None), value);
+        self.line(metric, "", labels, None, value);
     }
 
     pub fn add_histogram(&mut self, metric: &Metric, labels: &[&str], histogram: &Histogram) {
@@ -284,17 +284,18 @@ impl Page {
         for (bound, count) in bounds.zip(histogram.counts) {
             // Each bucket includes the smaller ones.
             below += count;
-            self.line(metric, "_bucket", (labels, Some(bound.as_str())), below);
+            self.line(metric, "_bucket", labels, Some(bound.as_str()), below);
         }
-        self.line(metric, "_sum", (labels, None), shown(histogram.sum));
-        self.line(metric, "_count", (labels, None), below);
+        self.line(metric, "_sum", labels, None, shown(histogram.sum));
+        self.line(metric, "_count", labels, None, below);
     }
 
     fn line(
         &mut self,
         metric: &Metric,
         suffix: &str,
-        (labels, bound): (&[&str], Option<&str>),
+        labels: &[&str],
+        bound: Option<&str>,
         value: impl Display,
     ) {
         debug_assert_eq!(metric.labels.len(), labels.len(), "{}", metric.name);

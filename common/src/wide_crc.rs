@@ -30,9 +30,15 @@ const fn power(n: u32) -> i64 {
     (power as i64) << 1
 }
 
-/// The constants that fold a 128-bit lane forward by `bits`: the multipliers for its low and high half.
-const fn factors(bits: u32) -> (i64, i64) {
-    (power(bits + 32), power(bits - 32))
+/// Multipliers for the two halves of a 128-bit lane.
+struct Factors {
+    low: i64,
+    high: i64,
+}
+
+/// The multipliers that fold a lane forward by `bits`.
+const fn factors(bits: u32) -> Factors {
+    Factors { low: power(bits + 32), high: power(bits - 32) }
 }
 
 /// CRC-32C of `bytes`. `None` if `crc-fast` is at least as fast.
@@ -57,15 +63,15 @@ fn fold(value: __m256i, by: __m256i) -> __m256i {
 }
 
 #[target_feature(enable = "avx2,vpclmulqdq,pclmulqdq,sse4.2")]
-fn wide((low, high): (i64, i64)) -> __m256i {
-    _mm256_set_epi64x(high, low, high, low)
+fn wide(by: Factors) -> __m256i {
+    _mm256_set_epi64x(by.high, by.low, by.high, by.low)
 }
 
 #[target_feature(enable = "avx2,vpclmulqdq,pclmulqdq,sse4.2")]
 fn folded(bytes: &[u8]) -> u32 {
-    const BY_ROUND: (i64, i64) = factors(8 * ROUND as u32);
-    const BY_32: (i64, i64) = factors(256);
-    const BY_16: (i64, i64) = factors(128);
+    const BY_ROUND: Factors = factors(8 * ROUND as u32);
+    const BY_32: Factors = factors(256);
+    const BY_16: Factors = factors(128);
     let (rounds, rest) = bytes.as_chunks::<ROUND>();
     let loaded = |round: &[u8; ROUND]| {
         let (parts, _) = round.as_chunks::<32>();
@@ -85,7 +91,8 @@ fn folded(bytes: &[u8]) -> u32 {
     let sum = _mm256_xor_si256(fold(a, by), b);
     let sum = _mm256_xor_si256(fold(sum, by), c);
     let sum = _mm256_xor_si256(fold(sum, by), d);
-    let (first, by) = (_mm256_castsi256_si128(sum), _mm_set_epi64x(BY_16.1, BY_16.0));
+    let first = _mm256_castsi256_si128(sum);
+    let by = _mm_set_epi64x(BY_16.high, BY_16.low);
     let moved =
         _mm_xor_si128(_mm_clmulepi64_si128::<0x00>(first, by), _mm_clmulepi64_si128::<0x11>(first, by));
     let last = _mm_xor_si128(moved, _mm256_extracti128_si256::<1>(sum));

@@ -36,7 +36,9 @@ const CHANGE_LIMIT: Duration = Duration::from_secs(700);
 const DIAL_LIMIT: Duration = Duration::from_millis(500);
 /// How often a client refreshes the masters' addresses from the leader. It also does so after each change of
 /// leader.
-const LEARN_EVERY: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(2));
+const CLIENT_REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+/// Servers refresh the masters' addresses more often than clients, since there are fewer servers.
+const SERVER_REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How long to wait for an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -309,7 +311,8 @@ impl Masters {
     /// Fetches the masters' addresses from the leader, if the refresh interval has passed or the leader
     /// `is_new`. After a membership change, all previously known masters may be gone.
     fn learn_members(&self, leader: &Conn, is_new: bool) -> Option<JoinHandle<()>> {
-        let pause = if self.who.caller == Caller::Client { LEARN_EVERY.0 } else { LEARN_EVERY.1 };
+        let pause =
+            if self.who.caller == Caller::Client { CLIENT_REFRESH_INTERVAL } else { SERVER_REFRESH_INTERVAL };
         {
             let mut asked = self.members_asked.lock().expect("never poisoned");
             if !is_new && asked.is_some_and(|asked| asked.elapsed() < pause) {

@@ -243,8 +243,14 @@ impl Tls {
         self.certificate =
             certificates.and_then(<[_]>::first).map(|certificate| certificate.clone().into_owned());
         self.records = Some(Box::new(match handshake {
-            Handshake::Calling(conn) => Records::new(conn.dangerous_into_kernel_connection()?)?,
-            Handshake::Serving(conn) => Records::new(conn.dangerous_into_kernel_connection()?)?,
+            Handshake::Calling(conn) => {
+                let (keys, rustls) = conn.dangerous_into_kernel_connection()?;
+                Records::new(keys, rustls)?
+            }
+            Handshake::Serving(conn) => {
+                let (keys, rustls) = conn.dangerous_into_kernel_connection()?;
+                Records::new(keys, rustls)?
+            }
         }));
         Ok(())
     }

@@ -83,9 +83,10 @@ impl Conn {
         limit: Duration,
     ) -> BoxFuture<'a, Result<Conn, NetError>> {
         Box::pin(async move {
-            let (shown, watch) = (who.credentials.get(), Stopwatch::default());
+            let shown = who.credentials.get();
+            let watch = Stopwatch::default();
             let dialled = tokio::time::timeout(limit, dial(addr, who, expected, &watch)).await;
-            Ok(Conn::of(dialled.map_err(|_| late(addr, limit))??, (addr, who), shown, None))
+            Ok(Conn::of(dialled.map_err(|_| late(addr, limit))??, addr, who, shown, None))
         })
     }
 
@@ -99,7 +100,8 @@ impl Conn {
         distances: &'a Distances,
     ) -> BoxFuture<'a, Result<Conn, NetError>> {
         Box::pin(async move {
-            let (shown, watch) = (who.credentials.get(), Arc::new(distances.stopwatch(addr)));
+            let shown = who.credentials.get();
+            let watch = Arc::new(distances.stopwatch(addr));
             let mut attempt = {
                 let (addr, who, watch) = (addr.to_owned(), who.clone(), watch.clone());
                 Box::pin(async move { dial(&addr, &who, expected, &watch).await })
@@ -109,13 +111,14 @@ impl Conn {
                 watch.finish(attempt);
                 return Err(late(addr, limit()));
             };
-            Ok(Conn::of(dialled?, (addr, who), shown, watch.distance()))
+            Ok(Conn::of(dialled?, addr, who, shown, watch.distance()))
         })
     }
 
     fn of(
         dialled: Dialled,
-        (addr, who): (&str, &Introduction),
+        addr: &str,
+        who: &Introduction,
         shown: Option<Arc<Credential>>,
         distance: Option<Distance>,
     ) -> Conn {
@@ -284,7 +287,7 @@ impl Conn {
         let len = payload.iter().map(|p| p.len()).sum();
         let frame = message.frame(self.shared.cluster, request, epoch, len);
         let head = wire::with_snapshot(frame, self.shared.snapshot.load(Ordering::Acquire));
-        self.shared.out.put(slot, (head.into(), payload), alone);
+        self.shared.out.put(slot, Queued { head: head.into(), payload }, alone);
         Ok(rx)
     }
 

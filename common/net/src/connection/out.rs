@@ -11,8 +11,12 @@ use tokio::sync::{Mutex, mpsc};
 /// Size of the buffer in bytes. One system call writes many small messages.
 const BUFFER_BYTES: usize = 32 * 1024;
 
-/// Header and body of a frame, and its payload.
-pub(crate) type Queued = (Bytes, Payload);
+#[derive(Default)]
+pub(crate) struct Queued {
+    /// The frame's header and body.
+    pub head: Bytes,
+    pub payload: Payload,
+}
 
 struct Half {
     write: BufWriter<WriteHalf>,
@@ -28,11 +32,12 @@ impl Half {
 
     /// Writes as much of a frame as the socket accepts without blocking. Gives the frame back if nothing was
     /// written.
-    fn begin(&mut self, (mut head, mut payload): Queued) -> Result<(), Queued> {
+    fn begin(&mut self, frame: Queued) -> Result<(), Queued> {
+        let Queued { mut head, mut payload } = frame;
         let parts: Vec<IoSlice> =
             std::iter::once(&head).chain(&payload).map(|part| IoSlice::new(part)).collect();
         let Ok(mut written) = self.write.get_mut().try_write_vectored(&parts) else {
-            return Err((head, payload));
+            return Err(Queued { head, payload });
         };
         for part in std::iter::once(&mut head).chain(&mut payload) {
             let n = written.min(part.len());
@@ -40,13 +45,13 @@ impl Half {
             written -= n;
         }
         payload.retain(|part| !part.is_empty());
-        self.rest = (!head.is_empty() || !payload.is_empty()).then_some((head, payload));
+        self.rest = (!head.is_empty() || !payload.is_empty()).then_some(Queued { head, payload });
         Ok(())
     }
 
-    async fn put(&mut self, (head, payload): Queued) -> io::Result<()> {
-        self.write.write_all(&head).await?;
-        for part in payload {
+    async fn put(&mut self, frame: Queued) -> io::Result<()> {
+        self.write.write_all(&frame.head).await?;
+        for part in frame.payload {
             self.write.write_all(&part).await?;
         }
         Ok(())

@@ -145,12 +145,12 @@ pub(crate) async fn serve_some(
     };
     loop {
         match local_socket::accept_any(&listener, &here).await.and_then(stream::split) {
-            Ok(stream) => {
+            Ok((read, write)) => {
                 let place = limits.newcomers.place().await;
                 let (with, handler, limits) = (with.clone(), handler.clone(), limits.clone());
-                tokio::spawn(
-                    async move { connection(stream, cluster, &with, handler, place, &limits).await },
-                );
+                tokio::spawn(async move {
+                    connection(read, write, cluster, &with, handler, place, &limits).await
+                });
             }
             Err(error) => {
                 // The process has no free descriptors, or the caller is already gone. Pause before the next
@@ -190,7 +190,7 @@ impl ReplyQueue {
         let alone = !more && self.in_flight.available_permits() == IN_FLIGHT_MAX - 1;
         // If the connection is closed, the reply is discarded.
         if let Ok(slot) = self.queue.reserve().await {
-            self.out.put(slot, (head, payload), alone);
+            self.out.put(slot, Queued { head, payload }, alone);
         }
     }
 
@@ -203,7 +203,8 @@ impl ReplyQueue {
 /// Serves a connection until it ends. The caller occupies the slot `place` until it has authenticated as a
 /// member.
 async fn connection(
-    (read, mut write): (ReadHalf, WriteHalf),
+    read: ReadHalf,
+    mut write: WriteHalf,
     cluster: ClusterId,
     with: &Credentials,
     handler: Arc<dyn AnyHandler>,

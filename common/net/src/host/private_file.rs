@@ -1,6 +1,6 @@
 //! Writes small files atomically, so that only their owner can read them. Many contain private keys.
 
-use std::fs::{File, OpenOptions};
+use std::fs::{File, Metadata, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::Path;
@@ -13,11 +13,10 @@ pub fn write_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
 
 /// Like `write_private`, but the file belongs to the directory's owner from the moment it appears.
 pub fn write_for_owner_of_directory(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let dir = directory(path).metadata()?;
-    write(path, bytes, Some((dir.uid(), dir.gid())))
+    write(path, bytes, Some(&directory(path).metadata()?))
 }
 
-fn write(path: &Path, bytes: &[u8], owner: Option<(u32, u32)>) -> io::Result<()> {
+fn write(path: &Path, bytes: &[u8], owner_from: Option<&Metadata>) -> io::Result<()> {
     let aside = path.with_added_extension("tmp");
     // A temporary file left by an earlier attempt may have the wrong mode.
     match std::fs::remove_file(&aside) {
@@ -25,9 +24,8 @@ fn write(path: &Path, bytes: &[u8], owner: Option<(u32, u32)>) -> io::Result<()>
         _ => {}
     }
     let mut file = create(&aside)?;
-    let own = file.metadata()?;
-    if let Some((user, group)) = owner.filter(|owner| *owner != (own.uid(), own.gid())) {
-        fchown(&file, Some(user), Some(group))?;
+    if let Some(other) = owner_from {
+        copy_owner(other, &file)?;
     }
     file.write_all(bytes)?;
     file.sync_all()?;
@@ -74,10 +72,7 @@ fn replace_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let aside = path.with_added_extension(format!("{:08x}.tmp", rand::random::<u32>()));
     let mut file = create(&aside)?;
     let mut write = || {
-        let new = file.metadata()?;
-        if (new.uid(), new.gid()) != (old.uid(), old.gid()) {
-            fchown(&file, Some(old.uid()), Some(old.gid()))?;
-        }
+        copy_owner(&old, &file)?;
         file.set_permissions(old.permissions())?;
         file.write_all(bytes)?;
         file.sync_all()?;
@@ -89,6 +84,14 @@ fn replace_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
         let _ = std::fs::remove_file(&aside);
     }
     written
+}
+
+fn copy_owner(from: &Metadata, to: &File) -> io::Result<()> {
+    let current = to.metadata()?;
+    if (current.uid(), current.gid()) != (from.uid(), from.gid()) {
+        fchown(to, Some(from.uid()), Some(from.gid()))?;
+    }
+    Ok(())
 }
 
 fn create(path: &Path) -> io::Result<File> {

@@ -9,8 +9,10 @@ use std::time::Duration;
 /// comes. BBR, a common default, paces each connection by timers, and fills a fast short link only by half.
 const CONGESTION: [&[u8]; 2] = [b"cubic", b"reno"];
 
-/// Keepalive: the idle time before the first probe, the interval between probes, and their number.
-const KEEPALIVE: (Duration, Duration, u32) = (Duration::from_secs(30), Duration::from_secs(10), 3);
+/// Idle time before the first TCP keepalive probe.
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
+const KEEPALIVE_PROBES: u32 = 3;
 /// A connection is closed when the other side has acknowledged no data for this time, since its host or
 /// network is gone. Linux applies this to keepalive probes, too, instead of their number. Data counts as unacknowledged
 /// while the receiver's buffer is full, so a busy disk must not take that long.
@@ -26,8 +28,10 @@ pub fn tune(socket: SockRef<'_>) -> io::Result<()> {
     socket.set_tcp_nodelay(true)?;
     // Keep the default if the system lacks or forbids both algorithms.
     let _ = CONGESTION.iter().any(|name| socket.set_tcp_congestion(name).is_ok());
-    let (after, every, times) = KEEPALIVE;
-    let keepalive = TcpKeepalive::new().with_time(after).with_interval(every).with_retries(times);
+    let keepalive = TcpKeepalive::new()
+        .with_time(KEEPALIVE_IDLE)
+        .with_interval(KEEPALIVE_INTERVAL)
+        .with_retries(KEEPALIVE_PROBES);
     socket.set_tcp_keepalive(&keepalive)?;
     socket.set_tcp_user_timeout(Some(DEAD_AFTER))
 }
@@ -79,12 +83,14 @@ mod tests {
         let (accepted, _) = listener.accept().expect("somebody came");
         for end in [SockRef::from(&caller), SockRef::from(&accepted)] {
             assert!(end.keepalive().expect("it is known"));
-            let (after, every, times) = KEEPALIVE;
-            assert_eq!(end.tcp_keepalive_time().expect("it is known"), after);
-            assert_eq!(end.tcp_keepalive_interval().expect("it is known"), every);
-            assert_eq!(end.tcp_keepalive_retries().expect("it is known"), times);
+            assert_eq!(end.tcp_keepalive_time().expect("it is known"), KEEPALIVE_IDLE);
+            assert_eq!(end.tcp_keepalive_interval().expect("it is known"), KEEPALIVE_INTERVAL);
+            assert_eq!(end.tcp_keepalive_retries().expect("it is known"), KEEPALIVE_PROBES);
             assert_eq!(end.tcp_user_timeout().expect("it is known"), Some(DEAD_AFTER));
-            assert!(DEAD_AFTER >= after + every * times, "one lost probe ends an idle connection");
+            assert!(
+                DEAD_AFTER >= KEEPALIVE_IDLE + KEEPALIVE_INTERVAL * KEEPALIVE_PROBES,
+                "one lost probe ends an idle connection"
+            );
         }
     }
 }

@@ -15,7 +15,8 @@ const REFUSES_WITHIN: Duration = Duration::from_millis(100);
 const STAGGER: Duration = Duration::from_millis(20);
 /// Initial and maximum backoff between requests to the same master during a search. Jitter shortens each
 /// pause by up to half.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(80));
+const BACKOFF_MIN: Duration = Duration::from_millis(5);
+const BACKOFF_MAX: Duration = Duration::from_millis(80);
 /// If none of the present masters answers for this time, those in the caller's configuration are asked, too.
 pub(super) const ABSENT_AFTER: Duration = DIAL_LIMIT;
 
@@ -139,13 +140,13 @@ impl Masters {
     ) -> Result<(Conn, Box<dyn AnyReply>), Abort> {
         tokio::time::sleep(after).await;
         let mut kept = None;
-        let mut pause = PAUSE.0;
+        let mut pause = BACKOFF_MIN;
         loop {
             // A master that was removed, and starts from an old copy of its data, may believe that it leads.
             while !self.addrs.is_known(addr)
                 && search.heard.quiet() < self.round_trip().for_reply(ABSENT_AFTER)
             {
-                tokio::time::sleep(PAUSE.1).await;
+                tokio::time::sleep(BACKOFF_MAX).await;
             }
             let hint = match self.visit(search, addr, kept.take()).await? {
                 Visited::Answered(conn, answer) => return Ok((conn, answer)),
@@ -167,7 +168,7 @@ impl Masters {
                 }
             }
             tokio::time::sleep(pause.mul_f64(rand::random_range(0.5..1.0))).await;
-            pause = (pause * 2).min(PAUSE.1);
+            pause = (pause * 2).min(BACKOFF_MAX);
         }
     }
 

@@ -33,7 +33,7 @@ pub(crate) struct Key {
 }
 
 impl Key {
-    fn new((records, secrets): (u64, ConnectionTrafficSecrets)) -> Result<Key, Error> {
+    fn new(records: u64, secrets: ConnectionTrafficSecrets) -> Result<Key, Error> {
         let unusable = || Error::General("the connection uses another cipher than AES-128-GCM".into());
         let ConnectionTrafficSecrets::Aes128Gcm { key, iv } = secrets else { return Err(unusable()) };
         let key = UnboundKey::new(&AES_128_GCM, key.as_ref()).map_err(|_| unusable())?;
@@ -81,15 +81,18 @@ pub(crate) struct Records {
 impl Records {
     /// Takes over the traffic keys from rustls after the handshake.
     pub fn new<Side: Send + 'static>(
-        (keys, mut rustls): (ExtractedSecrets, KernelConnection<Side>),
+        keys: ExtractedSecrets,
+        mut rustls: KernelConnection<Side>,
     ) -> Result<Records, Error> {
         let suite = rustls.negotiated_cipher_suite().tls13().expect("a cluster speaks only TLS 1.3");
         Ok(Records {
-            sending: Key::new(keys.tx)?,
-            receiving: Key::new(keys.rx)?,
+            sending: Key::new(keys.tx.0, keys.tx.1)?,
+            receiving: Key::new(keys.rx.0, keys.rx.1)?,
             records_max: suite.common.confidentiality_limit,
             next_key: Box::new(move |sends| {
-                Key::new(if sends { rustls.update_tx_secret() } else { rustls.update_rx_secret() }?)
+                let (records, secrets) =
+                    if sends { rustls.update_tx_secret() } else { rustls.update_rx_secret() }?;
+                Key::new(records, secrets)
             }),
             is_asked: false,
         })

@@ -31,17 +31,21 @@ fn content(sender: u64, n: u64) -> Vec<u8> {
 }
 
 /// Listeners for TCP and, if used, for the unix socket.
-type Listeners = (TcpListener, Option<local_socket::Listener>);
+struct Listeners {
+    tcp: TcpListener,
+    unix: Option<local_socket::Listener>,
+}
 
 async fn listen(near: bool) -> (String, Listeners) {
     let far = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let addr = far.local_addr().expect("an address");
-    (addr.to_string(), (far, near.then(|| local_socket::Listener::new(addr).expect("the name is free"))))
+    let unix = near.then(|| local_socket::Listener::new(addr).expect("the name is free"));
+    (addr.to_string(), Listeners { tcp: far, unix })
 }
 
 /// Accepts a connection and answers its greeting.
-async fn greet((far, near): Listeners, with: Credentials) -> (BufReader<ReadHalf>, WriteHalf) {
-    let stream = local_socket::accept_any(&far, &near).await.and_then(stream::split);
+async fn greet(listeners: Listeners, with: Credentials) -> (BufReader<ReadHalf>, WriteHalf) {
+    let stream = local_socket::accept_any(&listeners.tcp, &listeners.unix).await.and_then(stream::split);
     let (read, mut write) = stream.expect("a connection");
     let mut read = BufReader::new(read);
     greeting::greet(&mut read, &mut write, ClusterId(7), &with).await.expect("a greeting");
