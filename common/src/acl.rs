@@ -39,7 +39,7 @@ impl Acl {
     }
 
     /// The entries for owner, group and others that map to permission bits, each with its shift in the mode.
-    fn shown(&mut self) -> impl Iterator<Item = (u16, &mut u8)> {
+    fn mode_entries(&mut self) -> impl Iterator<Item = (u16, &mut u8)> {
         let group = if self.names_others() { MASK } else { GROUP };
         self.0[VERSION.len()..].chunks_mut(ENTRY_BYTES).filter_map(move |entry| match entry[0] {
             OWNER => Some((6, &mut entry[2])),
@@ -51,12 +51,12 @@ impl Acl {
 
     /// The permission bits that correspond to this ACL.
     pub fn mode(&self) -> u16 {
-        self.clone().shown().map(|(shift, permissions)| u16::from(*permissions & 7) << shift).sum()
+        self.clone().mode_entries().map(|(shift, permissions)| u16::from(*permissions & 7) << shift).sum()
     }
 
     /// Changes the list as chmod(2) does.
     pub fn set_mode(&mut self, mode: u16) {
-        self.shown().for_each(|(shift, permissions)| *permissions = ((mode >> shift) & 7) as u8);
+        self.mode_entries().for_each(|(shift, permissions)| *permissions = ((mode >> shift) & 7) as u8);
     }
 }
 

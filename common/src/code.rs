@@ -168,7 +168,7 @@ impl Refusal {
 
     /// Whether `about` is a sentence that explains the cause, rather than the name of an object. Only codes
     /// with several possible causes carry such a sentence.
-    fn names_cause(&self) -> bool {
+    fn explains_cause(&self) -> bool {
         let is_sentence = self.about.contains(' ') && !self.about.starts_with('/');
         let has_several = matches!(
             self.code,
@@ -187,7 +187,7 @@ impl fmt::Display for Refusal {
             "" => write!(f, "{} [{}]", self.code, self.code as u16),
             // Omit the code's general text, which could contradict the specific cause or trail after its
             // advice.
-            cause if self.names_cause() => write!(f, "{cause} [{}]", self.code as u16),
+            cause if self.explains_cause() => write!(f, "{cause} [{}]", self.code as u16),
             about => write!(f, "{about}: {} [{}]", self.code, self.code as u16),
         }
     }
@@ -207,8 +207,8 @@ mod tests {
 
     #[test]
     fn a_refusal_is_one_line_of_plain_text() {
-        let said = Refusal::new(Code::Exists, "/é\n\x1b[31m\u{9b}").to_string();
-        assert!(said.starts_with(r"/é\n\u{1b}[31m\u{9b}: "), "{said:?}");
+        let text = Refusal::new(Code::Exists, "/é\n\x1b[31m\u{9b}").to_string();
+        assert!(text.starts_with(r"/é\n\u{1b}[31m\u{9b}: "), "{text:?}");
     }
 
     #[test]

@@ -45,7 +45,7 @@ pub struct Metric {
 
 impl Metric {
     /// Whether a histogram measures durations rather than counts.
-    fn is_of_time(&self) -> bool {
+    fn measures_time(&self) -> bool {
         self.name.ends_with("_seconds")
     }
 }
@@ -272,25 +272,25 @@ pub struct Page {
 impl Page {
     /// Adds the value of a gauge or counter. `labels` are the values of its labels, in the table's order.
     pub fn add(&mut self, metric: &Metric, labels: &[&str], value: impl Display) {
-        self.line(metric, "", labels, None, value);
+        self.add_line(metric, "", labels, None, value);
     }
 
     pub fn add_histogram(&mut self, metric: &Metric, labels: &[&str], histogram: &Histogram) {
-        let is_of_time = metric.is_of_time();
-        let bounds = if is_of_time { &TIME_BOUNDS_US } else { &SIZE_BOUNDS };
-        let shown = |n: u64| if is_of_time { n as f64 / 1e6 } else { n as f64 };
+        let measures_time = metric.measures_time();
+        let bounds = if measures_time { &TIME_BOUNDS_US } else { &SIZE_BOUNDS };
+        let shown = |n: u64| if measures_time { n as f64 / 1e6 } else { n as f64 };
         let bounds = bounds.iter().map(|bound| shown(*bound).to_string()).chain(["+Inf".to_owned()]);
         let mut below = 0;
         for (bound, count) in bounds.zip(histogram.counts) {
             // Each bucket includes the smaller ones.
             below += count;
-            self.line(metric, "_bucket", labels, Some(bound.as_str()), below);
+            self.add_line(metric, "_bucket", labels, Some(bound.as_str()), below);
         }
-        self.line(metric, "_sum", labels, None, shown(histogram.sum));
-        self.line(metric, "_count", labels, None, below);
+        self.add_line(metric, "_sum", labels, None, shown(histogram.sum));
+        self.add_line(metric, "_count", labels, None, below);
     }
 
-    fn line(
+    fn add_line(
         &mut self,
         metric: &Metric,
         suffix: &str,
@@ -302,7 +302,7 @@ impl Page {
         let pairs = metric.labels.iter().copied().zip(labels.iter().copied());
         let pairs = pairs.chain(bound.map(|bound| ("le", bound)));
         let pairs: Vec<String> =
-            pairs.map(|(name, value)| format!("{name}=\"{}\"", escaped(value))).collect();
+            pairs.map(|(name, value)| format!("{name}=\"{}\"", escape_label(value))).collect();
         let pairs = if pairs.is_empty() { String::new() } else { format!("{{{}}}", pairs.join(",")) };
         let lines = self.lines.entry(metric.name).or_default();
         writeln!(lines, "{}{suffix}{pairs} {value}", metric.name).expect("writing to memory does not fail");
@@ -323,7 +323,7 @@ impl Page {
 }
 
 /// Escapes a label value for the text format.
-fn escaped(value: &str) -> String {
+fn escape_label(value: &str) -> String {
     value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }
 

@@ -291,14 +291,14 @@ pub mod switch {
     use std::sync::LazyLock;
 
     /// Each thread begins with the fault that `CAIRN_MUTANT` names, so that tests of real processes can be tried on it.
-    static NAMED: LazyLock<Option<Mutant>> = LazyLock::new(|| {
+    static FROM_ENV: LazyLock<Option<Mutant>> = LazyLock::new(|| {
         let name = std::env::var("CAIRN_MUTANT").ok()?;
         let found = Mutant::ALL.iter().find(|mutant| format!("{mutant:?}") == name);
         Some(*found.unwrap_or_else(|| panic!("CAIRN_MUTANT={name}: common/src/mutant.rs has no such fault")))
     });
 
     thread_local! {
-        pub(super) static ON: Cell<Option<Mutant>> = Cell::new(*NAMED);
+        pub(super) static ON: Cell<Option<Mutant>> = Cell::new(*FROM_ENV);
     }
 
     /// Switches one fault on and all others off.

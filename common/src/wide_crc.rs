@@ -11,11 +11,11 @@ use std::arch::x86_64::{
 use std::sync::LazyLock;
 
 /// Bytes consumed by one iteration of the folding loop.
-const ROUND: usize = 128;
+const ROUND_BYTES: usize = 128;
 /// For shorter inputs, `crc-fast` is just as fast.
-const BYTES_MIN: usize = 2 * ROUND;
+const BYTES_MIN: usize = 2 * ROUND_BYTES;
 
-static FITS: LazyLock<bool> = LazyLock::new(|| {
+static CPU_BENEFITS: LazyLock<bool> = LazyLock::new(|| {
     let has_wide = is_x86_feature_detected!("vpclmulqdq") && is_x86_feature_detected!("avx2");
     has_wide && is_x86_feature_detected!("sse4.2") && !is_x86_feature_detected!("avx512vl")
 });
@@ -43,11 +43,11 @@ const fn factors(bits: u32) -> Factors {
 
 /// CRC-32C of `bytes`. `None` if `crc-fast` is at least as fast.
 pub fn crc32c(bytes: &[u8]) -> Option<u32> {
-    if bytes.len() < BYTES_MIN || !*FITS {
+    if bytes.len() < BYTES_MIN || !*CPU_BENEFITS {
         return None;
     }
     // SAFETY: the processor has these instructions.
-    Some(unsafe { folded(bytes) })
+    Some(unsafe { crc_by_folding(bytes) })
 }
 
 #[target_feature(enable = "avx2,vpclmulqdq,pclmulqdq,sse4.2")]
@@ -63,36 +63,36 @@ fn fold(value: __m256i, by: __m256i) -> __m256i {
 }
 
 #[target_feature(enable = "avx2,vpclmulqdq,pclmulqdq,sse4.2")]
-fn wide(by: Factors) -> __m256i {
+fn broadcast(by: Factors) -> __m256i {
     _mm256_set_epi64x(by.high, by.low, by.high, by.low)
 }
 
 #[target_feature(enable = "avx2,vpclmulqdq,pclmulqdq,sse4.2")]
-fn folded(bytes: &[u8]) -> u32 {
-    const BY_ROUND: Factors = factors(8 * ROUND as u32);
-    const BY_32: Factors = factors(256);
-    const BY_16: Factors = factors(128);
-    let (rounds, rest) = bytes.as_chunks::<ROUND>();
-    let loaded = |round: &[u8; ROUND]| {
+fn crc_by_folding(bytes: &[u8]) -> u32 {
+    const FOLD_ROUND: Factors = factors(8 * ROUND_BYTES as u32);
+    const FOLD_32_BYTES: Factors = factors(256);
+    const FOLD_16_BYTES: Factors = factors(128);
+    let (rounds, rest) = bytes.as_chunks::<ROUND_BYTES>();
+    let loaded = |round: &[u8; ROUND_BYTES]| {
         let (parts, _) = round.as_chunks::<32>();
         [load(&parts[0]), load(&parts[1]), load(&parts[2]), load(&parts[3])]
     };
     let mut sums = loaded(&rounds[0]);
     sums[0] = _mm256_xor_si256(sums[0], _mm256_set_epi64x(0, 0, 0, 0xffff_ffff));
-    let by = wide(BY_ROUND);
+    let by = broadcast(FOLD_ROUND);
     for round in &rounds[1..] {
         let next = loaded(round);
         for n in 0..4 {
             sums[n] = _mm256_xor_si256(fold(sums[n], by), next[n]);
         }
     }
-    let by = wide(BY_32);
+    let by = broadcast(FOLD_32_BYTES);
     let [a, b, c, d] = sums;
     let sum = _mm256_xor_si256(fold(a, by), b);
     let sum = _mm256_xor_si256(fold(sum, by), c);
     let sum = _mm256_xor_si256(fold(sum, by), d);
     let first = _mm256_castsi256_si128(sum);
-    let by = _mm_set_epi64x(BY_16.high, BY_16.low);
+    let by = _mm_set_epi64x(FOLD_16_BYTES.high, FOLD_16_BYTES.low);
     let moved =
         _mm_xor_si128(_mm_clmulepi64_si128::<0x00>(first, by), _mm_clmulepi64_si128::<0x11>(first, by));
     let last = _mm_xor_si128(moved, _mm256_extracti128_si256::<1>(sum));
@@ -112,7 +112,7 @@ mod tests {
     #[test]
     fn it_agrees_with_the_other_way() {
         let bytes: Vec<u8> = (0..70_000_u32).map(|n| (n.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
-        for length in (0..3 * ROUND).chain([4095, 4096, 4097, 65_536]) {
+        for length in (0..3 * ROUND_BYTES).chain([4095, 4096, 4097, 65_536]) {
             for start in [0, 1, 7] {
                 let part = &bytes[start..start + length];
                 let wanted = crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32Iscsi, part) as u32;

@@ -28,14 +28,14 @@ const CONNS_MAX: usize = 32;
 const HEAD_BYTES_MAX: usize = 8 * 1024;
 const HEADERS_MAX: usize = 64;
 /// Maximum time for a client to send its request, and for it to take the response.
-const REQUEST_LIMIT: Duration = Duration::from_secs(5);
-const RESPONSE_LIMIT: Duration = Duration::from_secs(20);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long the client may take to close the connection, and how much it may still send meanwhile.
 const LINGER: Duration = Duration::from_secs(1);
 const LINGER_BYTES: u64 = 64 * 1024;
 /// Pause before another attempt to listen, or to accept a connection.
-const LISTEN_AGAIN: Duration = Duration::from_secs(1);
-const ACCEPT_AGAIN: Duration = Duration::from_millis(50);
+const BIND_RETRY_DELAY: Duration = Duration::from_secs(1);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A GET or HEAD request.
 #[derive(Clone, Debug)]
@@ -118,7 +118,7 @@ pub fn start(addr: SocketAddr, routes: Routes) -> io::Result<()> {
     }
     let listen = move || {
         loop {
-            std::thread::sleep(LISTEN_AGAIN);
+            std::thread::sleep(BIND_RETRY_DELAY);
             if let Ok(listener) = std::net::TcpListener::bind(addr) {
                 return listener;
             }
@@ -155,59 +155,61 @@ fn run(listener: std::net::TcpListener, routes: Routes) -> io::Result<()> {
 }
 
 async fn accept(listener: TcpListener, routes: Routes) {
-    let room = Arc::new(Semaphore::new(CONNS_MAX));
+    let slots = Arc::new(Semaphore::new(CONNS_MAX));
     // Connections without a request, the oldest first.
     let mut silent: VecDeque<(AbortHandle, Arc<AtomicBool>)> = VecDeque::new();
     loop {
         match listener.accept().await {
             Ok((stream, from)) => {
-                silent.retain(|(task, has_asked)| !task.is_finished() && !has_asked.load(Ordering::Relaxed));
+                silent.retain(|(task, has_request)| {
+                    !task.is_finished() && !has_request.load(Ordering::Relaxed)
+                });
                 // Evict idle connections, so that they cannot lock out other clients.
-                if room.available_permits() == 0
+                if slots.available_permits() == 0
                     && let Some((oldest, _)) = silent.pop_front()
                 {
                     oldest.abort();
                 }
-                let Ok(permit) = room.clone().acquire_owned().await else { return };
-                let (routes, has_asked) = (routes.clone(), Arc::new(AtomicBool::new(false)));
-                let asks = has_asked.clone();
+                let Ok(permit) = slots.clone().acquire_owned().await else { return };
+                let (routes, has_request) = (routes.clone(), Arc::new(AtomicBool::new(false)));
+                let asks = has_request.clone();
                 let task = tokio::spawn(async move {
-                    if let Err(error) = connection(stream, from, routes, &asks).await {
+                    if let Err(error) = serve_connection(stream, from, routes, &asks).await {
                         tracing::debug!(%from, %error, "an HTTP connection has ended early");
                     }
                     drop(permit);
                 });
-                silent.push_back((task.abort_handle(), has_asked));
+                silent.push_back((task.abort_handle(), has_request));
             }
             Err(error) => {
                 tracing::debug!(%error, "accept failed");
-                sleep(ACCEPT_AGAIN).await;
+                sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }
 }
 
-async fn connection(
+async fn serve_connection(
     mut stream: TcpStream,
     from: SocketAddr,
     routes: Routes,
-    has_asked: &AtomicBool,
+    has_request: &AtomicBool,
 ) -> io::Result<()> {
     let answered = Notify::new();
     let service = service_fn(|request| async {
-        has_asked.store(true, Ordering::Relaxed);
+        has_request.store(true, Ordering::Relaxed);
         let response = respond(request, from, routes.clone()).await?;
         answered.notify_one();
         response.into_http().map_err(io::Error::other)
     });
     let mut server = http1::Builder::new();
-    server.timer(TokioTimer::new()).header_read_timeout(REQUEST_LIMIT);
+    server.timer(TokioTimer::new()).header_read_timeout(REQUEST_TIMEOUT);
     server.max_headers(HEADERS_MAX).max_header_size(HEAD_BYTES_MAX);
     // With `half_close`, a client that leaves keeps its place among `CONNS_MAX` until its route has returned.
     server.keep_alive(false).half_close(true).title_case_headers(true).auto_date_header(false);
     let served = tokio::select! {
         served = server.serve_connection(TokioIo::new(&mut stream), service) => served,
-        () = answered.notified().then(|()| sleep(RESPONSE_LIMIT)) => return Err(io::ErrorKind::TimedOut.into()),
+        () = answered.notified().then(|()| sleep(RESPONSE_TIMEOUT)) => return Err(io::ErrorKind::TimedOut.into()),
     };
     // If this side closed first, with data that was not read, the client could lose the response.
     if served.as_ref().err().is_none_or(hyper::Error::is_parse) {
@@ -334,7 +336,7 @@ mod tests {
         let _silent: Vec<_> = (0..CONNS_MAX).map(|_| std::net::TcpStream::connect(addr).unwrap()).collect();
         let began = Instant::now();
         assert!(ask(addr, b"GET /healthz HTTP/1.1\r\n\r\n").starts_with("HTTP/1.1 200 "));
-        assert!(began.elapsed() < REQUEST_LIMIT);
+        assert!(began.elapsed() < REQUEST_TIMEOUT);
     }
 
     #[test]

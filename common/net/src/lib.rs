@@ -20,7 +20,7 @@ pub use connection::dial::Introduction;
 pub use connection::distances::{Distances, within};
 pub use connection::error::NetError;
 pub use connection::frame::Frame;
-pub(crate) use connection::frame::{ReadFrame, read_allowed, read_frame};
+pub(crate) use connection::frame::{ReadFrame, read_frame, read_frame_if};
 pub use connection::greeting::Peer;
 pub use connection::local_socket;
 pub use connection::newcomers::{Newcomers, Place};

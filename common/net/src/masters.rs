@@ -26,14 +26,14 @@ use tokio::task::JoinHandle;
 
 /// Maximum time for one master to answer, a little longer than an election. Then the request is repeated,
 /// possibly to another master. This is safe because masters carry out a repeated request only once.
-const CALL_LIMIT: Duration = Duration::from_millis(1200);
+const CALL_TIMEOUT: Duration = Duration::from_millis(1200);
 /// Timeout for requests during which the master waits for other servers to acknowledge, or for their leases
 /// to expire.
-const AGREEMENT_LIMIT: Duration = Duration::from_millis(3 * SESSION_MS);
+const AGREEMENT_TIMEOUT: Duration = Duration::from_millis(3 * SESSION_MS);
 /// Timeout for a Raft membership change. A new master may have to receive a Raft snapshot first.
-const CHANGE_LIMIT: Duration = Duration::from_secs(700);
+const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(700);
 /// Maximum time for connecting to a master.
-const DIAL_LIMIT: Duration = Duration::from_millis(500);
+const DIAL_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often a client refreshes the masters' addresses from the leader. It also does so after each change of
 /// leader.
 const CLIENT_REFRESH_INTERVAL: Duration = Duration::from_secs(60);
@@ -60,12 +60,12 @@ impl Wait {
     fn patience(self) -> Patience {
         let silent = Duration::from_millis(MASTER_SILENT_MS);
         match self {
-            Wait::Short => Patience { quiet: silent, most: CALL_LIMIT },
+            Wait::Short => Patience { quiet: silent, most: CALL_TIMEOUT },
             Wait::LongPoll => {
-                Patience { quiet: silent + Duration::from_millis(LOCK_WAIT_MS), most: CALL_LIMIT }
+                Patience { quiet: silent + Duration::from_millis(LOCK_WAIT_MS), most: CALL_TIMEOUT }
             }
-            Wait::Agreement => Patience { quiet: AGREEMENT_LIMIT, most: AGREEMENT_LIMIT },
-            Wait::Change => Patience { quiet: CHANGE_LIMIT, most: CHANGE_LIMIT },
+            Wait::Agreement => Patience { quiet: AGREEMENT_TIMEOUT, most: AGREEMENT_TIMEOUT },
+            Wait::Change => Patience { quiet: MEMBERSHIP_CHANGE_TIMEOUT, most: MEMBERSHIP_CHANGE_TIMEOUT },
         }
     }
 }
@@ -123,7 +123,7 @@ impl<A: FromMaster> AnyReply for A {
 enum Attempt {
     Answered(Box<dyn AnyReply>),
     /// There is another leader or none, so the request must be repeated. The text is the reason.
-    Again(String),
+    Retry(String),
     /// A permanent refusal, as in `Unanswered::Refused`.
     Refused(Refusal),
     /// `MaySend` has forbidden further attempts.
@@ -136,7 +136,7 @@ pub struct Masters {
     who: Introduction,
     addrs: Arc<Addresses>,
     /// When the leader was last asked for the addresses of all masters.
-    members_asked: Mutex<Option<Instant>>,
+    members_refreshed_at: Mutex<Option<Instant>>,
     /// The requested cluster, or that of the first master that answered. Masters of other clusters are
     /// refused.
     cluster: Mutex<ClusterId>,
@@ -159,7 +159,7 @@ impl Masters {
     pub fn new_as(who: Introduction, addrs: Vec<String>) -> Masters {
         Masters {
             addrs: Arc::new(Addresses::new(addrs)),
-            members_asked: Mutex::default(),
+            members_refreshed_at: Mutex::default(),
             cluster: Mutex::new(who.cluster),
             who,
             leader: watch::Sender::new(None),
@@ -199,8 +199,10 @@ impl Masters {
         Box::pin(async move {
             let who = Introduction { cluster: self.cluster(), ..self.who.clone() };
             match who.caller == Caller::Client {
-                true => Conn::dial_measuring(addr, &who, Expected::Master, DIAL_LIMIT, &self.distances).await,
-                false => Conn::dial_as(addr, &who, Expected::Master, DIAL_LIMIT).await,
+                true => {
+                    Conn::dial_measuring(addr, &who, Expected::Master, DIAL_TIMEOUT, &self.distances).await
+                }
+                false => Conn::dial_as(addr, &who, Expected::Master, DIAL_TIMEOUT).await,
             }
         })
     }
@@ -224,10 +226,10 @@ impl Masters {
         wait: Wait,
         deadline: Instant,
     ) -> Result<A, Unanswered> {
-        self.ask_patiently(request, may_send, wait.patience(), deadline).await
+        self.ask_with_timeouts(request, may_send, wait.patience(), deadline).await
     }
 
-    async fn ask_patiently<Q: Message, A: FromMaster>(
+    async fn ask_with_timeouts<Q: Message, A: FromMaster>(
         &self,
         request: &Q,
         may_send: MaySend<'_>,
@@ -276,7 +278,7 @@ impl Masters {
                     Attempt::Answered(answer) => return Ok(answer),
                     Attempt::Refused(refusal) => return Err(refusal.into()),
                     Attempt::Cancelled => return late(last),
-                    Attempt::Again(why) => (now, last) = (Instant::now(), Some(why)),
+                    Attempt::Retry(why) => (now, last) = (Instant::now(), Some(why)),
                 }
             }
         })
@@ -310,11 +312,11 @@ impl Masters {
 
     /// Fetches the masters' addresses from the leader, if the refresh interval has passed or the leader
     /// `is_new`. After a membership change, all previously known masters may be gone.
-    fn learn_members(&self, leader: &Conn, is_new: bool) -> Option<JoinHandle<()>> {
+    fn refresh_members(&self, leader: &Conn, is_new: bool) -> Option<JoinHandle<()>> {
         let pause =
             if self.who.caller == Caller::Client { CLIENT_REFRESH_INTERVAL } else { SERVER_REFRESH_INTERVAL };
         {
-            let mut asked = self.members_asked.lock().expect("never poisoned");
+            let mut asked = self.members_refreshed_at.lock().expect("never poisoned");
             if !is_new && asked.is_some_and(|asked| asked.elapsed() < pause) {
                 return None;
             }
@@ -323,7 +325,7 @@ impl Masters {
         let (leader, addrs) = (leader.clone(), self.addrs.clone());
         Some(tokio::spawn(async move {
             // A master that was removed, or leads no more, may know an old list.
-            if let Some(status) = leader.status(DIAL_LIMIT).await
+            if let Some(status) = leader.status(DIAL_TIMEOUT).await
                 && status.leader == Some(status.id)
                 && !status.masters.is_empty()
             {
@@ -359,7 +361,7 @@ impl Masters {
         match answer.unwrap_or_else(|| Err(late())) {
             Ok(answer) => match answer.not_leader() {
                 None => {
-                    self.learn_members(leader, false);
+                    self.refresh_members(leader, false);
                     Attempt::Answered(answer)
                 }
                 Some((refusal, hint)) => {
@@ -368,7 +370,7 @@ impl Masters {
                         Some(hint) => {
                             Box::pin(self.search(None, Some(hint), request, patience, rest())).await
                         }
-                        None => Attempt::Again(format!("{}: {refusal}", leader.addr())),
+                        None => Attempt::Retry(format!("{}: {refusal}", leader.addr())),
                     }
                 }
             },
@@ -378,7 +380,7 @@ impl Masters {
             }
             Err(e) => {
                 self.forget_leader(leader);
-                Attempt::Again(e.to_string())
+                Attempt::Retry(e.to_string())
             }
         }
     }

@@ -8,7 +8,7 @@ pub(crate) mod sealed;
 use crate::Credential;
 use crate::credentials::credential::member_of;
 use common::{ClusterId, PeerIdentity, Principal, PublicKey, ServerId};
-use records::{RECORD_EXTRA, Records};
+use records::{RECORD_OVERHEAD_BYTES, Records};
 use rustls::client::UnbufferedClientConnection;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::UnbufferedServerConnection;
@@ -23,7 +23,7 @@ pub const RECORD_BYTES: usize = 16 * 1024;
 
 /// Size of the buffer that `Tls::seal` needs for this much data. A key update needs more, which `seal` reports with `TlsError::Needs`.
 pub const fn sealed_len(plain: usize) -> usize {
-    plain + plain.div_ceil(RECORD_BYTES) * RECORD_EXTRA
+    plain + plain.div_ceil(RECORD_BYTES) * RECORD_OVERHEAD_BYTES
 }
 
 /// The server that a caller accepts at the other end of its connection.
@@ -73,11 +73,11 @@ pub struct Tls {
     records: Option<Box<Records>>,
     /// The certificate of the other side, after the handshake.
     certificate: Option<CertificateDer<'static>>,
-    /// Decrypted data, from `at` on, that did not fit into the caller's buffer.
-    left: Vec<u8>,
-    at: usize,
+    /// Decrypted data, from `plaintext_offset` on, that did not fit into the caller's buffer.
+    plaintext: Vec<u8>,
+    plaintext_offset: usize,
     /// Messages of the handshake that have to be sent.
-    control: Vec<u8>,
+    handshake_output: Vec<u8>,
     /// Set by the first error. rustls may panic if it is used after that.
     failed: Option<TlsError>,
 }
@@ -91,7 +91,7 @@ impl Tls {
             Expected::Server(id) => Principal::Server(id).name(with.cluster()),
         };
         let name = ServerName::try_from(name).map_err(|error| TlsError::Broken(error.to_string()))?;
-        let conn = UnbufferedClientConnection::new(with.calling.clone(), name).map_err(explain)?;
+        let conn = UnbufferedClientConnection::new(with.calling.clone(), name).map_err(map_error)?;
         Ok(Tls::new(Handshake::Calling(Box::new(conn))))
     }
 
@@ -102,7 +102,7 @@ impl Tls {
     pub fn serving(with: &Credential) -> Result<Tls, TlsError> {
         let missing = "a server needs a certificate: it has to join the cluster first";
         let config = with.serving.as_ref().ok_or_else(|| TlsError::Refused(missing.into()))?;
-        let conn = UnbufferedServerConnection::new(config.clone()).map_err(explain)?;
+        let conn = UnbufferedServerConnection::new(config.clone()).map_err(map_error)?;
         Ok(Tls::new(Handshake::Serving(Box::new(conn))))
     }
 
@@ -111,9 +111,9 @@ impl Tls {
             handshake: Some(handshake),
             records: None,
             certificate: None,
-            left: vec![],
-            at: 0,
-            control: vec![],
+            plaintext: vec![],
+            plaintext_offset: 0,
+            handshake_output: vec![],
             failed: None,
         }
     }
@@ -125,9 +125,9 @@ impl Tls {
     /// A caller's handshake is complete before the server has checked its certificate: a refusal comes from the
     /// first `open`.
     pub fn shake(&mut self, received: &mut [u8], out: &mut Vec<u8>) -> Result<(usize, bool), TlsError> {
-        self.usable()?;
+        self.check_usable()?;
         let result = self.advance(received);
-        out.append(&mut self.control);
+        out.append(&mut self.handshake_output);
         result
     }
 
@@ -137,8 +137,8 @@ impl Tls {
     /// # Errors
     /// `Needs` if `out` is too small, which may also happen with a buffer of `sealed_len`.
     pub fn seal(&mut self, plain: &[u8], out: &mut [u8]) -> Result<usize, TlsError> {
-        self.usable()?;
-        self.records.as_mut().ok_or_else(incomplete)?.seal(plain, out)
+        self.check_usable()?;
+        self.records.as_mut().ok_or_else(handshake_incomplete)?.seal(plain, out)
     }
 
     /// Decrypts records from the front of `received` until it is exhausted or `into` is full. Plaintext that
@@ -147,20 +147,20 @@ impl Tls {
     /// # Errors
     /// The connection is unusable.
     pub fn open(&mut self, received: &mut [u8], into: &mut [u8]) -> Result<Opened, TlsError> {
-        self.usable()?;
-        let mut opened = Opened { taken: 0, given: self.take_left(into) };
-        let records = self.records.as_mut().ok_or_else(incomplete)?;
+        self.check_usable()?;
+        let mut opened = Opened { taken: 0, given: self.take_plaintext(into) };
+        let records = self.records.as_mut().ok_or_else(handshake_incomplete)?;
         while opened.given < into.len() {
             match records.open(&mut received[opened.taken..]) {
                 Ok(None) => break,
                 Ok(Some((len, data))) => {
                     let (fits, rest) = data.split_at(data.len().min(into.len() - opened.given));
                     into[opened.given..opened.given + fits.len()].copy_from_slice(fits);
-                    self.left.extend_from_slice(rest);
+                    self.plaintext.extend_from_slice(rest);
                     opened.taken += len;
                     opened.given += fits.len();
                 }
-                Err(error) => return Err(self.fail(explain(error))),
+                Err(error) => return Err(self.fail(map_error(error))),
             }
         }
         Ok(opened)
@@ -168,7 +168,7 @@ impl Tls {
 
     /// Whether decrypted data waits for the next call of `open`.
     pub fn has_data(&self) -> bool {
-        self.at < self.left.len()
+        self.plaintext_offset < self.plaintext.len()
     }
 
     /// The peer's identity according to its certificate. A member of another cluster counts as `Stranger`;
@@ -185,7 +185,7 @@ impl Tls {
         with.signer_of(self.certificate.as_ref()?)
     }
 
-    fn usable(&self) -> Result<(), TlsError> {
+    fn check_usable(&self) -> Result<(), TlsError> {
         self.failed.clone().map_or(Ok(()), Err)
     }
 
@@ -194,12 +194,12 @@ impl Tls {
         error
     }
 
-    fn take_left(&mut self, into: &mut [u8]) -> usize {
-        let len = into.len().min(self.left.len() - self.at);
-        into[..len].copy_from_slice(&self.left[self.at..self.at + len]);
-        self.at += len;
-        if self.at == self.left.len() {
-            (self.left, self.at) = (vec![], 0);
+    fn take_plaintext(&mut self, into: &mut [u8]) -> usize {
+        let len = into.len().min(self.plaintext.len() - self.plaintext_offset);
+        into[..len].copy_from_slice(&self.plaintext[self.plaintext_offset..self.plaintext_offset + len]);
+        self.plaintext_offset += len;
+        if self.plaintext_offset == self.plaintext.len() {
+            (self.plaintext, self.plaintext_offset) = (vec![], 0);
         }
         len
     }
@@ -209,27 +209,28 @@ impl Tls {
     fn advance(&mut self, received: &mut [u8]) -> Result<(usize, bool), TlsError> {
         let mut taken = 0;
         while let Some(handshake) = &mut self.handshake {
-            let (used, next) = handshake.step(&mut received[taken..], &mut self.control, &mut self.left);
+            let (used, next) =
+                handshake.step(&mut received[taken..], &mut self.handshake_output, &mut self.plaintext);
             taken += used;
             match next {
-                Ok(Next::Again) => {}
-                Ok(Next::Wait) if !handshake.common().is_handshaking() => {
-                    self.complete().map_err(|error| self.fail(explain(error)))?;
+                Ok(NextStep::Again) => {}
+                Ok(NextStep::Wait) if !handshake.common().is_handshaking() => {
+                    self.complete().map_err(|error| self.fail(map_error(error)))?;
                 }
                 // rustls remembers the position of a part of a message in `received`, and would panic with another
                 // buffer. rustls itself never splits our messages.
-                Ok(Next::Wait) if begins_with_record(&received[taken..]) => {
+                Ok(NextStep::Wait) if begins_with_record(&received[taken..]) => {
                     let split = "the other side split a TLS handshake message";
                     return Err(self.fail(TlsError::Broken(split.into())));
                 }
-                Ok(Next::Wait) => return Ok((taken, false)),
+                Ok(NextStep::Wait) => return Ok((taken, false)),
                 Err(error) => {
                     // Alerts are queued behind the error, and rustls gives them before it looks at any input.
                     while handshake.common().wants_write()
-                        && handshake.step(&mut [], &mut self.control, &mut self.left).1.is_ok()
+                        && handshake.step(&mut [], &mut self.handshake_output, &mut self.plaintext).1.is_ok()
                     {
                     }
-                    return Err(self.fail(explain(error)));
+                    return Err(self.fail(map_error(error)));
                 }
             }
         }
@@ -257,7 +258,7 @@ impl Tls {
 }
 
 /// How to proceed after a step of the handshake.
-enum Next {
+enum NextStep {
     /// Call rustls again at once.
     Again,
     /// rustls needs more input, or the handshake is complete.
@@ -272,26 +273,26 @@ impl Handshake {
         }
     }
 
-    /// Handles one state of rustls. Appends what has to be sent to `control`, and data that follows the handshake to
+    /// Handles one state of rustls. Appends what has to be sent to `handshake_output`, and data that follows the handshake to
     /// `data`. Returns how many received bytes are used, and what is next.
     fn step(
         &mut self,
         received: &mut [u8],
-        control: &mut Vec<u8>,
+        handshake_output: &mut Vec<u8>,
         data: &mut Vec<u8>,
-    ) -> (usize, Result<Next, Error>) {
+    ) -> (usize, Result<NextStep, Error>) {
         match self {
-            Handshake::Calling(conn) => step(conn.process_tls_records(received), control, data),
-            Handshake::Serving(conn) => step(conn.process_tls_records(received), control, data),
+            Handshake::Calling(conn) => step(conn.process_tls_records(received), handshake_output, data),
+            Handshake::Serving(conn) => step(conn.process_tls_records(received), handshake_output, data),
         }
     }
 }
 
 fn step<Side>(
     status: UnbufferedStatus<'_, '_, Side>,
-    control: &mut Vec<u8>,
+    handshake_output: &mut Vec<u8>,
     data: &mut Vec<u8>,
-) -> (usize, Result<Next, Error>) {
+) -> (usize, Result<NextStep, Error>) {
     let mut taken = status.discard;
     let next = match status.state {
         Err(error) => return (taken, Err(error)),
@@ -305,28 +306,28 @@ fn step<Side>(
                     Err(error) => return (taken, Err(error)),
                 }
             }
-            Next::Again
+            NextStep::Again
         }
         Ok(ConnectionState::EncodeTlsData(mut record)) => {
-            let at = control.len();
+            let at = handshake_output.len();
             // The first call only asks for the size. If `record` is dropped before it is encoded, it is lost.
             if let Err(EncodeError::InsufficientSize(size)) = record.encode(&mut []) {
-                control.resize(at + size.required_size, 0);
-                let encoded = record.encode(&mut control[at..]);
+                handshake_output.resize(at + size.required_size, 0);
+                let encoded = record.encode(&mut handshake_output[at..]);
                 debug_assert_eq!(encoded.ok(), Some(size.required_size));
             }
-            Next::Again
+            NextStep::Again
         }
         Ok(ConnectionState::TransmitTlsData(sent)) => {
             sent.done();
-            Next::Again
+            NextStep::Again
         }
         Ok(
             ConnectionState::WriteTraffic(_)
             | ConnectionState::BlockedHandshake
             | ConnectionState::PeerClosed
             | ConnectionState::Closed,
-        ) => Next::Wait,
+        ) => NextStep::Wait,
         Ok(state) => return (taken, Err(Error::General(format!("unexpected state {state:?}")))),
     };
     (taken, Ok(next))
@@ -337,11 +338,11 @@ fn begins_with_record(data: &[u8]) -> bool {
     data.get(3..5).is_some_and(|len| data.len() >= 5 + usize::from(u16::from_be_bytes([len[0], len[1]])))
 }
 
-fn incomplete() -> TlsError {
+fn handshake_incomplete() -> TlsError {
     TlsError::Broken("the TLS handshake is not complete".into())
 }
 
-fn explain(error: Error) -> TlsError {
+fn map_error(error: Error) -> TlsError {
     use CertificateError as Bad;
     TlsError::Refused(match error {
         Error::AlertReceived(

@@ -80,9 +80,13 @@ impl<Context> Decode<Context> for Conditional {
         const CONDITIONAL: u8 = 46;
         /// The largest one-byte varint. A greater first byte starts a longer varint, which could also encode
         /// `CONDITIONAL`.
-        const SHORT_MAX: u8 = 250;
+        const ONE_BYTE_VARINT_MAX: u8 = 250;
         let condition = Decode::decode(decoder)?;
-        if decoder.reader().peek_read(1).is_some_and(|next| next[0] == CONDITIONAL || next[0] > SHORT_MAX) {
+        if decoder
+            .reader()
+            .peek_read(1)
+            .is_some_and(|next| next[0] == CONDITIONAL || next[0] > ONE_BYTE_VARINT_MAX)
+        {
             return Err(DecodeError::Other("a change has two conditions"));
         }
         Ok(Conditional { condition, change: Decode::decode(decoder)? })

@@ -189,7 +189,7 @@ impl Change {
     /// An upper bound for the length of the encoded change, in bytes.
     pub fn size(&self) -> usize {
         /// Upper bound for all fixed-length fields together, in bytes.
-        const FIXED: usize = 96;
+        const FIXED_BYTES_MAX: usize = 96;
         let names = match &self.kind {
             ChangeKind::Make { place, node: NewNode::Symlink { target }, .. } => {
                 place.name.len() + target.len()
@@ -201,7 +201,7 @@ impl Change {
             ChangeKind::Rename { from, to } => from.name.len() + to.name.len(),
             ChangeKind::SetAttr { .. } | ChangeKind::Discard { .. } => 0,
         };
-        FIXED + names
+        FIXED_BYTES_MAX + names
     }
 }
 

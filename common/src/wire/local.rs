@@ -28,13 +28,13 @@ const MAGIC: [u8; 8] = *b"CRNlocl1";
 /// The first bytes of a request that carries a `FileTicket`.
 const TICKET_MAGIC: [u8; 8] = *b"CRNlocl2";
 /// Size of each half of a ticket in bytes.
-const HALF_BYTES: usize = 16;
+const TICKET_HALF_BYTES: usize = 16;
 /// Size of a ticket in bytes.
-pub const TICKET_BYTES: usize = 2 * HALF_BYTES;
+pub const TICKET_BYTES: usize = 2 * TICKET_HALF_BYTES;
 /// Size in bytes of a request with a ticket: a plain request followed by the client's half.
-pub const TICKET_REQUEST_BYTES: usize = REQUEST_BYTES + HALF_BYTES;
+pub const TICKET_REQUEST_BYTES: usize = REQUEST_BYTES + TICKET_HALF_BYTES;
 /// Size in bytes of a response with a ticket: a plain response followed by the store's half.
-pub const TICKET_ANSWER_BYTES: usize = ANSWER_BYTES + HALF_BYTES;
+pub const TICKET_ANSWER_BYTES: usize = ANSWER_BYTES + TICKET_HALF_BYTES;
 
 const _: () = assert!(HEAD_BYTES as u64 <= SLOTS_AT);
 const _: () = assert!(SLOTS.is_power_of_two());
@@ -63,7 +63,7 @@ pub struct Head {
 
 impl Head {
     /// Lets a reader detect a torn head, which the store is writing concurrently.
-    fn mixed(self) -> u64 {
+    fn checksum(self) -> u64 {
         let Head { session, until } = self;
         (session.0 ^ 0x9e37_79b9_7f4a_7c15).wrapping_mul(0xff51_afd7_ed55_8ccd)
             ^ until.0.wrapping_mul(0xc4ce_b9fe_1a85_ec53).rotate_left(31)
@@ -73,7 +73,7 @@ impl Head {
         let mut out = [0; HEAD_BYTES];
         out[..8].copy_from_slice(&self.session.0.to_le_bytes());
         out[8..16].copy_from_slice(&self.until.0.to_le_bytes());
-        out[16..].copy_from_slice(&self.mixed().to_le_bytes());
+        out[16..].copy_from_slice(&self.checksum().to_le_bytes());
         out
     }
 
@@ -81,7 +81,7 @@ impl Head {
     pub fn decode(bytes: &[u8; HEAD_BYTES]) -> Option<Head> {
         let at = |i: usize| u64::from_le_bytes(bytes[i..i + 8].try_into().expect("8 bytes"));
         let head = Head { session: SessionId(at(0)), until: Time(at(8)) };
-        (at(16) == head.mixed()).then_some(head)
+        (at(16) == head.checksum()).then_some(head)
     }
 }
 
@@ -144,32 +144,32 @@ impl FileRequest {
 /// `ClientChunkReply::Located`. On the socket, the client presents one half and the store the other.
 #[derive(Clone, Copy)]
 pub struct FileTicket {
-    client: [u8; HALF_BYTES],
-    store: [u8; HALF_BYTES],
+    client: [u8; TICKET_HALF_BYTES],
+    store: [u8; TICKET_HALF_BYTES],
 }
 
 impl FileTicket {
     pub fn new(bytes: [u8; TICKET_BYTES]) -> FileTicket {
-        let (client, store) = bytes.split_at(HALF_BYTES);
+        let (client, store) = bytes.split_at(TICKET_HALF_BYTES);
         let half = |half: &[u8]| half.try_into().expect("16 bytes");
         FileTicket { client: half(client), store: half(store) }
     }
 
     /// The payload of `Located`.
     pub fn encode(&self) -> [u8; TICKET_BYTES] {
-        join(&self.client, &self.store)
+        concat(&self.client, &self.store)
     }
 
     /// A client's request.
     pub fn request(&self, wanted: FileRequest) -> [u8; TICKET_REQUEST_BYTES] {
-        join(&marked(wanted), &self.client)
+        concat(&encode_with_ticket_magic(wanted), &self.client)
     }
 
     /// The store's response.
     pub fn answer(&self, wanted: FileRequest, time_namespace: u64) -> [u8; TICKET_ANSWER_BYTES] {
         let mut answer = wanted.answer(time_namespace);
-        answer[..REQUEST_BYTES].copy_from_slice(&marked(wanted));
-        join(&answer, &self.store)
+        answer[..REQUEST_BYTES].copy_from_slice(&encode_with_ticket_magic(wanted));
+        concat(&answer, &self.store)
     }
 
     /// Parses a request, and verifies the client's half of the ticket.
@@ -190,13 +190,13 @@ impl FileTicket {
 }
 
 /// Encodes a request with `TICKET_MAGIC`, which announces that a ticket follows.
-fn marked(wanted: FileRequest) -> [u8; REQUEST_BYTES] {
+fn encode_with_ticket_magic(wanted: FileRequest) -> [u8; REQUEST_BYTES] {
     let mut request = wanted.encode();
     request[..8].copy_from_slice(&TICKET_MAGIC);
     request
 }
 
-fn join<const N: usize>(first: &[u8], second: &[u8]) -> [u8; N] {
+fn concat<const N: usize>(first: &[u8], second: &[u8]) -> [u8; N] {
     let mut out = [0; N];
     out[..first.len()].copy_from_slice(first);
     out[first.len()..].copy_from_slice(second);
@@ -248,7 +248,7 @@ mod tests {
         let mut without = [0; TICKET_REQUEST_BYTES];
         without[..REQUEST_BYTES].copy_from_slice(&wanted.encode());
         assert_eq!(ticket.decode(&without), Err(Code::BadFrame));
-        assert_eq!(ticket.answer(wanted, 7)[ANSWER_BYTES..], ticket.encode()[HALF_BYTES..]);
+        assert_eq!(ticket.answer(wanted, 7)[ANSWER_BYTES..], ticket.encode()[TICKET_HALF_BYTES..]);
     }
 
     #[test]

@@ -56,7 +56,7 @@ pub trait Message: Encode + Decode<()> {
 
     /// The codec behind `decode`: returns the message, and whether all of `body` was consumed.
     fn from_body(body: &[u8]) -> Result<(Self, bool), Code> {
-        from_start(body, DECODE_BYTES_MAX)
+        decode_prefix(body, DECODE_BYTES_MAX)
     }
 }
 
@@ -71,7 +71,7 @@ macro_rules! compile_codec_here {
 
         #[inline(never)]
         fn from_body(body: &[u8]) -> Result<(Self, bool), $crate::Code> {
-            $crate::wire::from_start(body, $crate::wire::DECODE_BYTES_MAX)
+            $crate::wire::decode_prefix(body, $crate::wire::DECODE_BYTES_MAX)
         }
     };
 }
@@ -114,13 +114,13 @@ pub fn encoded_len<T: Encode>(value: &T) -> usize {
 
 /// Decodes a value that `to_vec` has encoded, whatever its size. Trailing bytes are refused. A corrupt length field cannot allocate more memory than a valid value of this size could.
 pub fn from_slice<T: Decode<()>>(bytes: &[u8]) -> Result<T, Code> {
-    let (value, is_all) = from_start(bytes, DECODE_BYTES_MAX + DECODE_BYTES_PER_BYTE * bytes.len())?;
+    let (value, is_all) = decode_prefix(bytes, DECODE_BYTES_MAX + DECODE_BYTES_PER_BYTE * bytes.len())?;
     if is_all { Ok(value) } else { Err(Code::BadBody) }
 }
 
 /// Decodes a value from the start of `bytes`, allocating at most `memory` bytes. Also returns whether all
 /// input was consumed.
-fn from_start<T: Decode<()>>(bytes: &[u8], memory: usize) -> Result<(T, bool), Code> {
+fn decode_prefix<T: Decode<()>>(bytes: &[u8], memory: usize) -> Result<(T, bool), Code> {
     // bincode's limit is a constant, so all of it but `memory` is used up in advance.
     const LIMIT: usize = usize::MAX / 2;
     let config = bincode::config::standard().with_limit::<LIMIT>();

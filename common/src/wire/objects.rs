@@ -246,7 +246,7 @@ pub struct OpenItem {
 /// An object with all that is needed to read it.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Object {
-    /// What a listing says about it.
+    /// What a listing says about the object.
     pub info: ObjectInfo,
     /// The extended attributes whose names begin with `user.s3.`.
     pub attributes: Attributes,
@@ -289,10 +289,10 @@ pub struct S3Key {
 
 /// Whether a name can be a part of a key.
 pub fn is_key_name(name: &[u8]) -> bool {
-    why_no_key_name(name).is_none()
+    key_name_error(name).is_none()
 }
 
-fn why_no_key_name(name: &[u8]) -> Option<&'static str> {
+fn key_name_error(name: &[u8]) -> Option<&'static str> {
     match std::str::from_utf8(name) {
         Err(_) => Some("is not UTF-8"),
         Ok("") => Some("is empty: a key cannot begin with `/` or contain `//`"),
@@ -314,7 +314,7 @@ pub fn names_of_key(key: &[u8]) -> Result<(Vec<&[u8]>, bool), Refusal> {
     let path = key.strip_suffix(b"/").unwrap_or(key);
     let names: Vec<&[u8]> = path.split(|byte| *byte == b'/').collect();
     for name in &names {
-        if let Some(why) = why_no_key_name(name) {
+        if let Some(why) = key_name_error(name) {
             let code = if name.len() > NAME_BYTES_MAX { Code::TooLong } else { Code::BadName };
             let shown: String = String::from_utf8_lossy(name).chars().take(40).collect();
             return Err(Refusal::new(code, format!("the part {shown:?} of the key {why}")));

@@ -30,13 +30,13 @@ impl Label {
     }
 
     fn is_sound(&self) -> bool {
-        is_length(self.length)
+        is_valid_length(self.length)
             && self.crcs.len() == self.code.strips()
             && (Serial(1)..=Serial::MAX).contains(&self.last.1)
     }
 }
 
-fn is_length(length: u32) -> bool {
+fn is_valid_length(length: u32) -> bool {
     (1..=CHUNK_BYTES_MAX).contains(&length.into())
 }
 
@@ -61,7 +61,9 @@ pub struct CodedConfig {
 impl CodedConfig {
     /// Whether the numbers are consistent.
     pub fn is_sound(&self) -> bool {
-        self.stores.len() == self.code.strips() && is_length(self.coded_length) && !self.handle.is_strip()
+        self.stores.len() == self.code.strips()
+            && is_valid_length(self.coded_length)
+            && !self.handle.is_strip()
     }
 
     /// The configuration as clients get it. They treat the stores like replicas.
@@ -243,7 +245,8 @@ pub struct ReportedStrip {
 impl ReportedStrip {
     /// Whether the numbers are consistent.
     pub fn is_sound(&self) -> bool {
-        self.strip.position().is_some_and(|position| position < self.code.strips()) && is_length(self.length)
+        self.strip.position().is_some_and(|position| position < self.code.strips())
+            && is_valid_length(self.length)
     }
 
     /// The strip's removal from its chunk, if the store's tombstone is newer than the strip.

@@ -1,8 +1,8 @@
 //! The calling side of a connection, which carries many requests at a time.
 
-use crate::connection::dial::{Dialled, Introduction, dial};
+use crate::connection::dial::{Established, Introduction, dial};
 use crate::connection::distances::{Distance, Distances, Stopwatch, within};
-use crate::connection::out::{Out, Queued};
+use crate::connection::out::{FrameWriter, QueuedFrame};
 use crate::connection::stream::ReadHalf;
 use crate::{Credential, Credentials, Expected, Frame, NetError, Patience, Progress, ReadFrame, read_frame};
 use bytes::Bytes;
@@ -21,7 +21,7 @@ use tokio::sync::{mpsc, oneshot};
 /// Capacity of a connection's send queue. Senders wait while it is full.
 const QUEUE_FRAMES: usize = 1024;
 
-fn late(addr: &str, limit: Duration) -> NetError {
+fn timeout_error(addr: &str, limit: Duration) -> NetError {
     NetError::Timeout { addr: addr.into(), ms: limit.as_millis() as u64 }
 }
 
@@ -37,27 +37,27 @@ struct ConnState {
     identity: PeerIdentity,
     is_near: bool,
     /// The credential that the caller had when it connected.
-    shown: Option<Arc<Credential>>,
-    next: AtomicU64,
+    credential: Option<Arc<Credential>>,
+    next_request: AtomicU64,
     /// `None` once the connection is gone.
     pending: Pending,
     last_refusal: Mutex<Option<Refusal>>,
     /// The latest snapshot number seen on any connection of this caller.
     snapshot: Arc<AtomicU64>,
     /// When data last arrived.
-    heard: Progress,
+    last_received: Progress,
     /// When the connection last went from idle to having a request in flight.
-    asked: Progress,
+    busy_since: Progress,
     /// `None` if the caller is a server, since only clients measure round trips.
     distance: Option<Distance>,
-    out: Out,
+    out: FrameWriter,
 }
 
 /// A connection. Clones share it, and it closes when the last one is dropped.
 #[derive(Clone)]
 pub struct Conn {
     shared: Arc<ConnState>,
-    queue: mpsc::Sender<Queued>,
+    queue: mpsc::Sender<QueuedFrame>,
 }
 
 impl Conn {
@@ -83,10 +83,10 @@ impl Conn {
         limit: Duration,
     ) -> BoxFuture<'a, Result<Conn, NetError>> {
         Box::pin(async move {
-            let shown = who.credentials.get();
+            let credential = who.credentials.get();
             let watch = Stopwatch::default();
             let dialled = tokio::time::timeout(limit, dial(addr, who, expected, &watch)).await;
-            Ok(Conn::of(dialled.map_err(|_| late(addr, limit))??, addr, who, shown, None))
+            Ok(Conn::start(dialled.map_err(|_| timeout_error(addr, limit))??, addr, who, credential, None))
         })
     }
 
@@ -100,7 +100,7 @@ impl Conn {
         distances: &'a Distances,
     ) -> BoxFuture<'a, Result<Conn, NetError>> {
         Box::pin(async move {
-            let shown = who.credentials.get();
+            let credential = who.credentials.get();
             let watch = Arc::new(distances.stopwatch(addr));
             let mut attempt = {
                 let (addr, who, watch) = (addr.to_owned(), who.clone(), watch.clone());
@@ -108,35 +108,35 @@ impl Conn {
             };
             let limit = || distances.to(addr).for_reply(floor);
             let Some(dialled) = within(limit, &mut attempt).await else {
-                watch.finish(attempt);
-                return Err(late(addr, limit()));
+                watch.finish_in_background(attempt);
+                return Err(timeout_error(addr, limit()));
             };
-            Ok(Conn::of(dialled?, addr, who, shown, watch.distance()))
+            Ok(Conn::start(dialled?, addr, who, credential, watch.distance()))
         })
     }
 
-    fn of(
-        dialled: Dialled,
+    fn start(
+        dialled: Established,
         addr: &str,
         who: &Introduction,
-        shown: Option<Arc<Credential>>,
+        credential: Option<Arc<Credential>>,
         distance: Option<Distance>,
     ) -> Conn {
-        let Dialled { read, write, heard, cluster, identity, is_near } = dialled;
+        let Established { read, write, last_received, cluster, identity, is_near } = dialled;
         let shared = Arc::new(ConnState {
             addr: addr.into(),
             cluster,
             identity,
             is_near,
-            shown,
-            next: AtomicU64::new(1),
+            credential,
+            next_request: AtomicU64::new(1),
             pending: Mutex::new(Some(HashMap::new())),
             last_refusal: Mutex::new(None),
             snapshot: who.snapshot.clone(),
-            heard,
-            asked: Progress::default(),
+            last_received,
+            busy_since: Progress::default(),
             distance,
-            out: Out::new(write),
+            out: FrameWriter::new(write),
         });
         let (queue, rest) = mpsc::channel(QUEUE_FRAMES);
         let reader = tokio::spawn(read_loop(read, shared.clone()));
@@ -164,13 +164,13 @@ impl Conn {
     pub fn is_outdated(&self, now: &Credentials) -> bool {
         self.identity() == PeerIdentity::Open
             && now.get().is_some()
-            && (self.shared.shown.is_none() || !now.may_call_plain())
+            && (self.shared.credential.is_none() || !now.may_call_plain())
     }
 
     /// Whether the caller's certificate has changed since it connected.
     pub fn shows_earlier(&self, now: &Credentials) -> bool {
-        match (&self.shared.shown, now.get()) {
-            (Some(shown), Some(now)) => !shown.shows_the_same(&now),
+        match (&self.shared.credential, now.get()) {
+            (Some(credential), Some(now)) => !credential.shows_the_same(&now),
             _ => false,
         }
     }
@@ -187,7 +187,7 @@ impl Conn {
 
     /// When data last arrived on the connection.
     pub fn receive_progress(&self) -> &Progress {
-        &self.shared.heard
+        &self.shared.last_received
     }
 
     /// Number of unanswered requests.
@@ -199,7 +199,7 @@ impl Conn {
     pub fn silent_for(&self) -> Duration {
         match self.waiting() {
             0 => Duration::ZERO,
-            _ => self.shared.heard.quiet().min(self.shared.asked.quiet()),
+            _ => self.shared.last_received.quiet().min(self.shared.busy_since.quiet()),
         }
     }
 
@@ -258,26 +258,26 @@ impl Conn {
     }
 
     /// Waits for space in the send queue.
-    pub(crate) async fn reserve(&self) -> Result<mpsc::Permit<'_, Queued>, NetError> {
+    pub(crate) async fn reserve(&self) -> Result<mpsc::Permit<'_, QueuedFrame>, NetError> {
         self.queue.reserve().await.map_err(|_| self.closed())
     }
 
     pub(crate) fn enqueue(
         &self,
-        slot: mpsc::Permit<'_, Queued>,
+        slot: mpsc::Permit<'_, QueuedFrame>,
         message: &Encoded,
         epoch: u64,
         payload: Payload,
         progress: Option<Progress>,
     ) -> Result<oneshot::Receiver<Frame>, NetError> {
-        let request = self.shared.next.fetch_add(1, Ordering::Relaxed);
+        let request = self.shared.next_request.fetch_add(1, Ordering::Relaxed);
         let (tx, rx) = oneshot::channel();
         // Write the frame directly if there is no other frame to batch it with. A thread outside the runtime
         // always does so, to avoid waking the writer task.
         let alone = match &mut *self.shared.pending.lock().expect("never poisoned") {
             Some(pending) => {
                 if pending.is_empty() {
-                    self.shared.asked.record();
+                    self.shared.busy_since.record();
                 }
                 pending.insert(request, (tx, progress));
                 pending.len() == 1 || tokio::task::try_id().is_none()
@@ -287,7 +287,7 @@ impl Conn {
         let len = payload.iter().map(|p| p.len()).sum();
         let frame = message.frame(self.shared.cluster, request, epoch, len);
         let head = wire::with_snapshot(frame, self.shared.snapshot.load(Ordering::Acquire));
-        self.shared.out.put(slot, Queued { head: head.into(), payload }, alone);
+        self.shared.out.put(slot, QueuedFrame { head: head.into(), payload }, alone);
         Ok(rx)
     }
 
@@ -302,7 +302,8 @@ impl Conn {
 
     async fn receive(&self, answer: oneshot::Receiver<Frame>, limit: Duration) -> Result<Frame, NetError> {
         let limit = self.round_trip().for_transfer(limit);
-        let answer = tokio::time::timeout(limit, answer).await.map_err(|_| late(self.addr(), limit))?;
+        let answer =
+            tokio::time::timeout(limit, answer).await.map_err(|_| timeout_error(self.addr(), limit))?;
         answer.map_err(|_| self.closed())
     }
 
@@ -316,7 +317,8 @@ impl Conn {
         let round_trip = self.round_trip();
         let [quiet, most] = [patience.quiet, patience.most].map(|floor| round_trip.for_transfer(floor));
         let patience = Patience { quiet, most };
-        let answer = progress.wait(patience, answer).await.ok_or_else(|| late(self.addr(), quiet))?;
+        let answer =
+            progress.wait(patience, answer).await.ok_or_else(|| timeout_error(self.addr(), quiet))?;
         self.decode(answer.map_err(|_| self.closed())?)
     }
 
@@ -358,9 +360,9 @@ async fn read_loop(mut read: BufReader<ReadHalf>, shared: Arc<ConnState>) {
         let waiter = match &mut *shared.pending.lock().expect("never poisoned") {
             Some(pending) => {
                 let waiter = pending.remove(&frame.header.request);
-                // The request was sent no earlier than `asked`, which cannot change while this lock is held.
+                // The request was sent no earlier than `busy_since`, which cannot change while this lock is held.
                 if let Some(distance) = shared.distance.as_ref().filter(|_| waiter.is_some()) {
-                    distance.on_answer(shared.asked.quiet());
+                    distance.on_answer(shared.busy_since.quiet());
                 }
                 waiter
             }
@@ -379,7 +381,7 @@ async fn read_loop(mut read: BufReader<ReadHalf>, shared: Arc<ConnState>) {
 }
 
 async fn write_loop(
-    mut queue: mpsc::Receiver<Queued>,
+    mut queue: mpsc::Receiver<QueuedFrame>,
     shared: Arc<ConnState>,
     reader: tokio::task::JoinHandle<()>,
 ) {

@@ -7,28 +7,28 @@ use std::time::Duration;
 use tokio::net::TcpSocket;
 
 /// If an address has not answered for this time, the next one is tried in parallel (RFC 8305, section 5).
-const NEXT_AFTER: Duration = Duration::from_millis(100);
+const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(100);
 
 /// Connects to the first address of `addr` that answers. On the same host, it uses a unix socket.
 pub async fn connect(addr: &str) -> io::Result<TcpStream> {
-    first_of(tokio::net::lookup_host(addr).await?, crate::connection::local_socket::connect).await
+    connect_first(tokio::net::lookup_host(addr).await?, crate::connection::local_socket::connect).await
 }
 
 /// Connects to the first of `addrs` that answers by TCP.
 pub async fn connect_by_tcp(addrs: Vec<SocketAddr>) -> io::Result<TcpStream> {
-    first_of(addrs.into_iter(), |_| None).await
+    connect_first(addrs.into_iter(), |_| None).await
 }
 
-async fn first_of(
+async fn connect_first(
     addrs: impl Iterator<Item = SocketAddr>,
-    near: impl Fn(SocketAddr) -> Option<TcpStream>,
+    connect_locally: impl Fn(SocketAddr) -> Option<TcpStream>,
 ) -> io::Result<TcpStream> {
     let mut addrs = addrs.peekable();
     let mut last = io::Error::other("the name has no address");
     let mut tries = FuturesUnordered::new();
     loop {
         if let Some(addr) = addrs.next() {
-            if let Some(stream) = near(addr) {
+            if let Some(stream) = connect_locally(addr) {
                 return Ok(stream);
             }
             tries.push(connect_to(addr));
@@ -41,7 +41,7 @@ async fn first_of(
                 Ok(stream) => return Ok(stream),
                 Err(error) => last = error,
             },
-            _ = tokio::time::sleep(NEXT_AFTER), if addrs.peek().is_some() => {}
+            _ = tokio::time::sleep(NEXT_ADDRESS_DELAY), if addrs.peek().is_some() => {}
         }
     }
 }

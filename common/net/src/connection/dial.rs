@@ -20,7 +20,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 const BUFFER_BYTES: usize = 32 * 1024;
 /// If a server on this host has not answered for this time, TCP is tried in parallel. Any process can take the
 /// server's abstract name and then never answer.
-const NEAR_LIMIT: Duration = Duration::from_millis(100);
+const UNIX_SOCKET_HEAD_START: Duration = Duration::from_millis(100);
 
 /// How a process introduces itself to servers.
 #[derive(Clone)]
@@ -37,11 +37,11 @@ pub struct Introduction {
 }
 
 /// A connection whose server has answered the greeting.
-pub(crate) struct Dialled {
+pub(crate) struct Established {
     pub read: BufReader<ReadHalf>,
     pub write: WriteHalf,
     /// When data last arrived.
-    pub heard: Progress,
+    pub last_received: Progress,
     pub cluster: ClusterId,
     /// The server, by its certificate.
     pub identity: PeerIdentity,
@@ -53,7 +53,7 @@ fn refused(addr: &str, refusal: impl Into<Refusal>) -> NetError {
     NetError::Refused { addr: addr.into(), refusal: refusal.into() }
 }
 
-fn failed(addr: &str) -> impl Fn(io::Error) -> NetError {
+fn dial_error(addr: &str) -> impl Fn(io::Error) -> NetError {
     move |source| NetError::Dial { addr: addr.into(), source }
 }
 
@@ -62,9 +62,9 @@ pub(crate) async fn dial(
     addr: &str,
     who: &Introduction,
     expected: Expected,
-    watch: &Stopwatch,
-) -> Result<Dialled, NetError> {
-    let dialled = dial_by_credential(addr, who, expected, watch).await?;
+    stopwatch: &Stopwatch,
+) -> Result<Established, NetError> {
+    let dialled = dial_by_credential(addr, who, expected, stopwatch).await?;
     if who.caller == Caller::Client && matches!(expected, Expected::Master) {
         // Discard unsent data on close. Otherwise the kernel would keep sending a dead process's mutations,
         // which could undo later changes by other clients. Sockets without this option have no such queue.
@@ -78,16 +78,18 @@ async fn dial_by_credential(
     addr: &str,
     who: &Introduction,
     expected: Expected,
-    watch: &Stopwatch,
-) -> Result<Dialled, NetError> {
+    stopwatch: &Stopwatch,
+) -> Result<Established, NetError> {
     let Some(credential) = who.credentials.get() else {
-        return dial_plain(addr, who, watch).await;
+        return dial_plain(addr, who, stopwatch).await;
     };
-    let error = match dial_by_tls(addr, who, &credential, expected, watch).await {
-        Err(error) if who.credentials.may_call_plain() && may_be_plain(&who.caller, &error) => error,
+    let error = match dial_by_tls(addr, who, &credential, expected, stopwatch).await {
+        Err(error) if who.credentials.may_call_plain() && may_fall_back_to_plain(&who.caller, &error) => {
+            error
+        }
         dialled => return dialled,
     };
-    match dial_plain(addr, who, watch).await {
+    match dial_plain(addr, who, stopwatch).await {
         // The server demands TLS, so the first refusal says what is wrong.
         Err(NetError::Refused { refusal, .. }) if refusal.code == Code::UnknownVersion => Err(error),
         dialled => dialled,
@@ -97,17 +99,17 @@ async fn dial_by_credential(
 /// Whether to fall back to plaintext after a TLS attempt failed. Masters always may, since they can distrust
 /// each other while certificates are being introduced. Other callers may only if the server replied in
 /// plaintext.
-fn may_be_plain(caller: &Caller, error: &NetError) -> bool {
+fn may_fall_back_to_plain(caller: &Caller, error: &NetError) -> bool {
     let has_answered_plain =
         matches!(error, NetError::Refused { refusal, .. } if refusal.code == Code::UnknownVersion);
     has_answered_plain || matches!(caller, Caller::Master(_))
 }
 
-async fn dial_plain(addr: &str, who: &Introduction, watch: &Stopwatch) -> Result<Dialled, NetError> {
+async fn dial_plain(addr: &str, who: &Introduction, stopwatch: &Stopwatch) -> Result<Established, NetError> {
     let began = Instant::now();
-    let stream = connect(addr).await.map_err(failed(addr))?;
-    watch.on_handshake(began);
-    Dialling::new(addr, stream, watch)?.greet(who, who.cluster, PeerIdentity::Open).await
+    let stream = connect(addr).await.map_err(dial_error(addr))?;
+    stopwatch.on_handshake(began);
+    Connecting::new(addr, stream, stopwatch)?.greet(who, who.cluster, PeerIdentity::Open).await
 }
 
 async fn dial_by_tls(
@@ -115,45 +117,52 @@ async fn dial_by_tls(
     who: &Introduction,
     credential: &Credential,
     expected: Expected,
-    watch: &Stopwatch,
-) -> Result<Dialled, NetError> {
-    let addrs: Vec<_> = tokio::net::lookup_host(addr).await.map_err(failed(addr))?.collect();
-    let near = addrs.iter().find_map(|addr| local_socket::connect_any_user(*addr));
-    let far = async {
+    stopwatch: &Stopwatch,
+) -> Result<Established, NetError> {
+    let addrs: Vec<_> = tokio::net::lookup_host(addr).await.map_err(dial_error(addr))?.collect();
+    let unix = addrs.iter().find_map(|addr| local_socket::connect_any_user(*addr));
+    let tcp = async {
         let began = Instant::now();
-        let stream = connect_by_tcp(addrs).await.map_err(failed(addr))?;
-        watch.on_handshake(began);
-        Dialling::new(addr, stream, watch)?.greet_by_tls(who, credential, expected).await
+        let stream = connect_by_tcp(addrs).await.map_err(dial_error(addr))?;
+        stopwatch.on_handshake(began);
+        Connecting::new(addr, stream, stopwatch)?.greet_by_tls(who, credential, expected).await
     };
-    let Some(near) = near else { return far.await };
-    let mut near = std::pin::pin!(Dialling::new(addr, near, watch)?.greet_by_tls(who, credential, expected));
-    match tokio::time::timeout(NEAR_LIMIT, &mut near).await {
+    let Some(unix) = unix else { return tcp.await };
+    let mut unix =
+        std::pin::pin!(Connecting::new(addr, unix, stopwatch)?.greet_by_tls(who, credential, expected));
+    match tokio::time::timeout(UNIX_SOCKET_HEAD_START, &mut unix).await {
         Ok(Ok(dialled)) => Ok(dialled),
         // Any process can listen on the unix socket. Only a refusal from the owner of the TCP port is final.
-        Ok(Err(_)) => far.await,
+        Ok(Err(_)) => tcp.await,
         Err(_) => tokio::select! {
             biased;
-            Ok(dialled) = near => Ok(dialled),
-            dialled = far => dialled,
+            Ok(dialled) = unix => Ok(dialled),
+            dialled = tcp => dialled,
         },
     }
 }
 
 /// A connection before the greeting.
-struct Dialling<'a> {
+struct Connecting<'a> {
     addr: &'a str,
     read: BufReader<ReadHalf>,
     write: WriteHalf,
-    heard: Progress,
-    watch: &'a Stopwatch,
+    last_received: Progress,
+    stopwatch: &'a Stopwatch,
 }
 
-impl<'a> Dialling<'a> {
-    fn new(addr: &'a str, stream: TcpStream, watch: &'a Stopwatch) -> Result<Dialling<'a>, NetError> {
-        let (mut read, write) = stream::split(stream).map_err(failed(addr))?;
-        let heard = Progress::default();
-        read.record_arrivals(heard.clone());
-        Ok(Dialling { addr, read: BufReader::with_capacity(BUFFER_BYTES, read), write, heard, watch })
+impl<'a> Connecting<'a> {
+    fn new(addr: &'a str, stream: TcpStream, stopwatch: &'a Stopwatch) -> Result<Connecting<'a>, NetError> {
+        let (mut read, write) = stream::split(stream).map_err(dial_error(addr))?;
+        let last_received = Progress::default();
+        read.record_arrivals(last_received.clone());
+        Ok(Connecting {
+            addr,
+            read: BufReader::with_capacity(BUFFER_BYTES, read),
+            write,
+            last_received,
+            stopwatch,
+        })
     }
 
     /// Introduces the caller by TLS.
@@ -162,11 +171,11 @@ impl<'a> Dialling<'a> {
         who: &Introduction,
         credential: &Credential,
         expected: Expected,
-    ) -> Result<Dialled, NetError> {
+    ) -> Result<Established, NetError> {
         let cluster = credential.cluster();
         let (tls, received) = self.handshake(credential, expected).await?;
         let identity = tls.identity(cluster);
-        stream::secure(self.read.get_mut(), &mut self.write, tls, received);
+        stream::enable_tls(self.read.get_mut(), &mut self.write, tls, received);
         self.greet(who, cluster, identity).await
     }
 
@@ -183,7 +192,7 @@ impl<'a> Dialling<'a> {
                 refused(addr, Refusal::new(Code::NoSuchStore, why))
             }
             (TlsError::Refused(why), _) => refused(addr, Refusal::new(Code::WrongCluster, why)),
-            (error, _) => failed(addr)(io::Error::other(error)),
+            (error, _) => dial_error(addr)(io::Error::other(error)),
         };
         let mut tls = Tls::calling(credential, expected).map_err(fail)?;
         let (mut received, mut send) = (vec![], vec![]);
@@ -191,18 +200,18 @@ impl<'a> Dialling<'a> {
         loop {
             let step = tls.shake(&mut received, &mut send);
             // Send even after an error: the TLS alert gives the server the reason.
-            self.write.write_all(&send).await.map_err(failed(addr))?;
+            self.write.write_all(&send).await.map_err(dial_error(addr))?;
             send.clear();
             let (taken, is_complete) = step.map_err(fail)?;
             received.drain(..taken);
             if is_complete {
                 return Ok((tls, received));
             }
-            let arrived = self.read.fill_buf().await.map_err(failed(addr))?;
+            let arrived = self.read.fill_buf().await.map_err(dial_error(addr))?;
             if arrived.is_empty() {
                 return Err(NetError::Closed { addr: addr.into() });
             }
-            self.watch.on_answer(began);
+            self.stopwatch.on_answer(began);
             if received.is_empty() && MAGIC.to_le_bytes().starts_with(&arrived[..1]) {
                 let why = "this server has no certificates; use a file without `authority`";
                 return Err(refused(addr, Refusal::new(Code::UnknownVersion, why)));
@@ -219,8 +228,8 @@ impl<'a> Dialling<'a> {
         who: &Introduction,
         cluster: ClusterId,
         identity: PeerIdentity,
-    ) -> Result<Dialled, NetError> {
-        let Dialling { addr, read, write, watch, .. } = &mut self;
+    ) -> Result<Established, NetError> {
+        let Connecting { addr, read, write, stopwatch, .. } = &mut self;
         let addr = *addr;
         let by_tls = identity != PeerIdentity::Open;
         let process = if by_tls { local_socket::other_process(read.get_ref().socket()) } else { 0 };
@@ -236,7 +245,7 @@ impl<'a> Dialling<'a> {
         {
             return Err(refused(addr, Refusal::new(Code::CredentialRemoved, error)));
         }
-        sent.map_err(failed(addr))?;
+        sent.map_err(dial_error(addr))?;
         let frame = match read_frame(read).await {
             ReadFrame::Frame(frame) => frame,
             ReadFrame::Closed => return Err(NetError::Closed { addr: addr.into() }),
@@ -244,7 +253,7 @@ impl<'a> Dialling<'a> {
         };
         let ok: HelloOk = match frame.header.kind {
             Kind::HelloOk => {
-                watch.on_answer(began);
+                stopwatch.on_answer(began);
                 wire::decode(&frame.body).map_err(|code| refused(addr, code))?
             }
             Kind::Refused => {
@@ -256,10 +265,10 @@ impl<'a> Dialling<'a> {
             return Err(refused(addr, Refusal::new(Code::WrongCluster, ok.cluster)));
         }
         if process != 0 && frame.header.request == process {
-            stream::make_plain(read, write).map_err(failed(addr))?;
+            stream::disable_tls(read, write).map_err(dial_error(addr))?;
         }
         let is_near = !read.get_ref().is_secured() && local_socket::is_near(read.get_ref().socket());
-        let Dialling { read, write, heard, .. } = self;
-        Ok(Dialled { read, write, heard, cluster: ok.cluster, identity, is_near })
+        let Connecting { read, write, last_received, .. } = self;
+        Ok(Established { read, write, last_received, cluster: ok.cluster, identity, is_near })
     }
 }

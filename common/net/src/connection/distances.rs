@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 /// Beyond this many addresses, the estimates of addresses without a connection are evicted.
 const ADDRS_KEPT: usize = 2 * common::limits::STORES_MAX;
 /// How long a timed-out connection attempt continues in the background to measure the round-trip time.
-const MEASURING: Duration = Duration::from_secs(2);
+const BACKGROUND_DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The round trips of one client, by the addresses of the servers. Clones share them.
 #[derive(Clone, Default)]
@@ -83,11 +83,11 @@ impl Stopwatch {
     /// Continues a timed-out attempt in the background, so that its measurement extends the next attempt's
     /// timeout. If the round trip is known and TCP has connected, the server is merely busy, and the attempt
     /// is cancelled to spare it a useless TLS handshake.
-    pub fn finish(&self, attempt: impl Future + Send + 'static) {
+    pub fn finish_in_background(&self, attempt: impl Future + Send + 'static) {
         let is_known =
             |distance: &Distance| self.is_connected.load(Ordering::Relaxed) && distance.get().is_measured();
         if !self.distance.as_ref().is_none_or(is_known) {
-            tokio::spawn(async { drop(tokio::time::timeout(MEASURING, attempt).await) });
+            tokio::spawn(async { drop(tokio::time::timeout(BACKGROUND_DIAL_TIMEOUT, attempt).await) });
         }
     }
 }

@@ -25,11 +25,11 @@ pub(crate) enum ReadFrame {
 }
 
 pub(crate) async fn read_frame(stream: &mut (impl AsyncRead + Unpin)) -> ReadFrame {
-    read_allowed(stream, |_| Ok(())).await
+    read_frame_if(stream, |_| Ok(())).await
 }
 
 /// Reads a frame if `allow` accepts its kind. The check precedes the allocation of body and payload.
-pub(crate) async fn read_allowed(
+pub(crate) async fn read_frame_if(
     stream: &mut (impl AsyncRead + Unpin),
     allow: impl FnOnce(Kind) -> Result<(), Code>,
 ) -> ReadFrame {

@@ -2,7 +2,7 @@
 
 use crate::connection::local_socket;
 use crate::connection::stream::{self, ReadHalf, WriteHalf};
-use crate::{Credential, Credentials, Frame, ReadFrame, TLS_FIRST_BYTE, Tls, read_allowed, serve_handshake};
+use crate::{Credential, Credentials, Frame, ReadFrame, TLS_FIRST_BYTE, Tls, read_frame_if, serve_handshake};
 use common::wire::frame::Kind;
 use common::wire::{self, Caller, Hello, HelloOk};
 use common::{ClusterId, Code, PeerIdentity, Principal, PublicKey, Refusal};
@@ -12,7 +12,7 @@ use std::sync::Mutex;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
 /// Maximum number of other clusters whose callers are logged.
-const FOREIGN_LOGGED: usize = 16;
+const FOREIGN_CLUSTERS_LOGGED_MAX: usize = 16;
 
 /// The caller at the other end of a connection.
 #[derive(Clone, Debug)]
@@ -32,20 +32,20 @@ pub(crate) async fn greet(
     read: &mut BufReader<ReadHalf>,
     write: &mut WriteHalf,
     cluster: ClusterId,
-    with: &Credentials,
+    credentials: &Credentials,
 ) -> io::Result<Peer> {
-    let credential = with.get();
+    let credential = credentials.get();
     let (mut caller, mut authority) = (PeerIdentity::Open, None);
     if let Some(credential) = &credential
         && read.fill_buf().await?.first() == Some(&TLS_FIRST_BYTE)
     {
         let (tls, received) = handshake(read, write, credential).await?;
         (caller, authority) = (tls.identity(cluster), tls.signer(credential));
-        stream::secure(read.get_mut(), write, tls, received);
+        stream::enable_tls(read.get_mut(), write, tls, received);
     }
     let is_hello = |kind| if kind == Kind::Hello { Ok(()) } else { Err(Code::Unexpected) };
-    let (hello, process) = match read_allowed(read, is_hello).await {
-        ReadFrame::Frame(_) if caller == PeerIdentity::Open && !with.accept_plain() => {
+    let (hello, process) = match read_frame_if(read, is_hello).await {
+        ReadFrame::Frame(_) if caller == PeerIdentity::Open && !credentials.accept_plain() => {
             let why = "this cluster needs a credential file; an administrator makes one with `cairn admin client add`";
             (Err(Refusal::new(Code::UnknownVersion, why)), 0)
         }
@@ -64,7 +64,7 @@ pub(crate) async fn greet(
     write.flush().await?;
     let (_, kind) = hello.map_err(io::Error::other)?;
     if is_direct {
-        stream::make_plain(read, write)?;
+        stream::disable_tls(read, write)?;
     }
     let addr = read.get_ref().socket().peer_addr().ok();
     Ok(Peer { identity: caller, authority, caller: kind, addr })
@@ -140,7 +140,7 @@ fn may_call(caller: &PeerIdentity, kind: &Caller) -> bool {
 fn log_foreign(theirs: ClusterId, ours: ClusterId, caller: &str) {
     static LOGGED: Mutex<Vec<ClusterId>> = Mutex::new(vec![]);
     let mut logged = LOGGED.lock().expect("never poisoned");
-    if !logged.contains(&theirs) && logged.len() < FOREIGN_LOGGED {
+    if !logged.contains(&theirs) && logged.len() < FOREIGN_CLUSTERS_LOGGED_MAX {
         logged.push(theirs);
         tracing::warn!(%theirs, %ours, caller, "refused: this caller belongs to another cluster; compare `cluster` in the configurations");
     }

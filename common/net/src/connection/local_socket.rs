@@ -39,7 +39,7 @@ impl Listener {
     }
 
     pub async fn accept(&self) -> io::Result<TcpStream> {
-        connected(self.0.accept().await?.0.into_std()?.into())
+        into_stream(self.0.accept().await?.0.into_std()?.into())
     }
 }
 
@@ -53,12 +53,12 @@ pub async fn accept(listener: &Option<Listener>) -> io::Result<TcpStream> {
 
 /// The next connection, by TCP or by the unix socket.
 pub(crate) async fn accept_any(
-    far: &tokio::net::TcpListener,
-    near: &Option<Listener>,
+    tcp: &tokio::net::TcpListener,
+    unix: &Option<Listener>,
 ) -> io::Result<TcpStream> {
     tokio::select! {
-        far = far.accept() => far?.0.into_std(),
-        near = accept(near) => near,
+        tcp = tcp.accept() => tcp?.0.into_std(),
+        unix = accept(unix) => unix,
     }
 }
 
@@ -91,7 +91,7 @@ fn dial(addr: SocketAddr) -> io::Result<TcpStream> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
     rustix::net::connect(&socket, &SocketAddrUnix::new_abstract_name(name(addr).as_bytes())?)?;
-    connected(socket)
+    into_stream(socket)
 }
 
 /// Whether a connection uses a unix socket, so that its other end is in this network namespace.
@@ -113,7 +113,7 @@ pub fn pid_namespace() -> u64 {
 /// Identifies a server process by its PID, its PID namespace and the name on which it listens; 0 if any is
 /// unknown. The name guards against PID reuse: an earlier process with the same PID may have passed its
 /// socket on before it exited.
-fn process_number(pid: u32, name: Option<SocketAddrAny>) -> u64 {
+fn process_fingerprint(pid: u32, name: Option<SocketAddrAny>) -> u64 {
     let name = name.and_then(|name| SocketAddrUnix::try_from(name).ok());
     match (pid, pid_namespace() as u32, name.as_ref().and_then(SocketAddrUnix::abstract_name)) {
         (0, ..) | (_, 0, _) | (.., None) => 0,
@@ -125,13 +125,13 @@ fn process_number(pid: u32, name: Option<SocketAddrAny>) -> u64 {
 /// connection uses no unix socket. The server repeats the number if it `is_this_process`. Then no other process
 /// is between them, and both continue without TLS.
 pub fn other_process(socket: impl AsFd) -> u64 {
-    let process = || process_number(peer_pid(&socket), getpeername(&socket).ok().flatten());
+    let process = || process_fingerprint(peer_pid(&socket), getpeername(&socket).ok().flatten());
     if is_near(&socket) { process() } else { 0 }
 }
 
 /// Whether the caller at the other end of `socket` has named this process, and is connected to it directly.
 pub fn is_this_process(socket: impl AsFd, named: u64) -> bool {
-    named != 0 && named == process_number(std::process::id(), getsockname(&socket).ok())
+    named != 0 && named == process_fingerprint(std::process::id(), getsockname(&socket).ok())
 }
 
 /// Refuses a unix socket whose other side runs neither as root nor as the user of this process.
@@ -145,7 +145,7 @@ pub fn check_user(socket: impl AsFd) -> io::Result<()> {
 
 /// Wraps a unix socket in the type of TCP connections. Reading, writing, polling and shutdown are the same
 /// for both.
-fn connected(socket: OwnedFd) -> io::Result<TcpStream> {
+fn into_stream(socket: OwnedFd) -> io::Result<TcpStream> {
     sockopt::set_socket_send_buffer_size(socket.as_fd(), SEND_BUFFER_BYTES)?;
     Ok(TcpStream::from(socket))
 }

@@ -7,31 +7,31 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
 /// The pool has one slot per this many member connections, but at least `SLOTS_MIN`.
-const MEMBERS_PER_PLACE: usize = 16;
-const PLACES_MIN: usize = 4;
+const MEMBERS_PER_SLOT: usize = 16;
+const SLOTS_MIN: usize = 4;
 /// Minimum time that a caller gets for its handshake before it can be evicted. After a master fails,
 /// thousands of members may connect at once.
-const GREETING_MIN: Duration = Duration::from_millis(250);
+const EVICTION_GRACE: Duration = Duration::from_millis(250);
 
 /// A pool of slots for unauthenticated connections. When it is full, the oldest connection is evicted.
 pub struct Newcomers {
-    places: usize,
+    capacity: usize,
     /// The arrival time and eviction signal of each connection, oldest first.
-    present: Mutex<VecDeque<(Instant, Arc<Notify>)>>,
-    left: Notify,
+    occupants: Mutex<VecDeque<(Instant, Arc<Notify>)>>,
+    slot_freed: Notify,
 }
 
 /// The slot of an unauthenticated connection, which is released on drop.
 pub struct Place {
     newcomers: Arc<Newcomers>,
-    end: Arc<Notify>,
+    evict: Arc<Notify>,
 }
 
 impl Newcomers {
     /// A pool sized for a server that allows `members` authenticated connections.
     pub fn beside(members: usize) -> Arc<Newcomers> {
-        let places = members.div_ceil(MEMBERS_PER_PLACE).max(PLACES_MIN);
-        Arc::new(Newcomers { places, present: Mutex::default(), left: Notify::new() })
+        let capacity = members.div_ceil(MEMBERS_PER_SLOT).max(SLOTS_MIN);
+        Arc::new(Newcomers { capacity, occupants: Mutex::default(), slot_freed: Notify::new() })
     }
 
     /// Waits for a free slot, or until the oldest connection can be evicted.
@@ -39,23 +39,23 @@ impl Newcomers {
         loop {
             let now = Instant::now();
             let until = {
-                let mut present = self.present.lock().expect("never poisoned");
-                match present.front().map(|(came, _)| *came + GREETING_MIN) {
-                    Some(until) if present.len() >= self.places && until > now => until,
+                let mut occupants = self.occupants.lock().expect("never poisoned");
+                match occupants.front().map(|(came, _)| *came + EVICTION_GRACE) {
+                    Some(until) if occupants.len() >= self.capacity && until > now => until,
                     _ => {
-                        if present.len() >= self.places
-                            && let Some((_, oldest)) = present.pop_front()
+                        if occupants.len() >= self.capacity
+                            && let Some((_, oldest)) = occupants.pop_front()
                         {
                             oldest.notify_one();
                         }
-                        let end = Arc::new(Notify::new());
-                        present.push_back((now, end.clone()));
-                        return Place { newcomers: self.clone(), end };
+                        let evict = Arc::new(Notify::new());
+                        occupants.push_back((now, evict.clone()));
+                        return Place { newcomers: self.clone(), evict };
                     }
                 }
             };
             // After a timeout, the next iteration evicts the oldest connection.
-            let _ = tokio::time::timeout_at(until.into(), self.left.notified()).await;
+            let _ = tokio::time::timeout_at(until.into(), self.slot_freed.notified()).await;
         }
     }
 }
@@ -63,14 +63,14 @@ impl Newcomers {
 impl Place {
     /// Completes when the connection is evicted because another caller needs its slot.
     pub async fn ended(&self) {
-        self.end.notified().await;
+        self.evict.notified().await;
     }
 }
 
 impl Drop for Place {
     fn drop(&mut self) {
-        let mut present = self.newcomers.present.lock().expect("never poisoned");
-        present.retain(|(_, end)| !Arc::ptr_eq(end, &self.end));
-        self.newcomers.left.notify_one();
+        let mut occupants = self.newcomers.occupants.lock().expect("never poisoned");
+        occupants.retain(|(_, evict)| !Arc::ptr_eq(evict, &self.evict));
+        self.newcomers.slot_freed.notify_one();
     }
 }

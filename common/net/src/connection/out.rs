@@ -12,32 +12,32 @@ use tokio::sync::{Mutex, mpsc};
 const BUFFER_BYTES: usize = 32 * 1024;
 
 #[derive(Default)]
-pub(crate) struct Queued {
+pub(crate) struct QueuedFrame {
     /// The frame's header and body.
     pub head: Bytes,
     pub payload: Payload,
 }
 
-struct Half {
+struct BufferedSocket {
     write: BufWriter<WriteHalf>,
     /// The rest of a frame that was written in part. It must be written before any other frame.
-    rest: Option<Queued>,
+    partial_frame: Option<QueuedFrame>,
 }
 
-impl Half {
+impl BufferedSocket {
     /// Whether a partial write has left data for the writer task to send.
-    fn is_behind(&self) -> bool {
-        self.rest.is_some() || self.write.get_ref().is_behind()
+    fn has_unsent(&self) -> bool {
+        self.partial_frame.is_some() || self.write.get_ref().has_unsent()
     }
 
     /// Writes as much of a frame as the socket accepts without blocking. Gives the frame back if nothing was
     /// written.
-    fn begin(&mut self, frame: Queued) -> Result<(), Queued> {
-        let Queued { mut head, mut payload } = frame;
+    fn try_write(&mut self, frame: QueuedFrame) -> Result<(), QueuedFrame> {
+        let QueuedFrame { mut head, mut payload } = frame;
         let parts: Vec<IoSlice> =
             std::iter::once(&head).chain(&payload).map(|part| IoSlice::new(part)).collect();
         let Ok(mut written) = self.write.get_mut().try_write_vectored(&parts) else {
-            return Err(Queued { head, payload });
+            return Err(QueuedFrame { head, payload });
         };
         for part in std::iter::once(&mut head).chain(&mut payload) {
             let n = written.min(part.len());
@@ -45,11 +45,12 @@ impl Half {
             written -= n;
         }
         payload.retain(|part| !part.is_empty());
-        self.rest = (!head.is_empty() || !payload.is_empty()).then_some(Queued { head, payload });
+        self.partial_frame =
+            (!head.is_empty() || !payload.is_empty()).then_some(QueuedFrame { head, payload });
         Ok(())
     }
 
-    async fn put(&mut self, frame: Queued) -> io::Result<()> {
+    async fn put(&mut self, frame: QueuedFrame) -> io::Result<()> {
         self.write.write_all(&frame.head).await?;
         for part in frame.payload {
             self.write.write_all(&part).await?;
@@ -60,31 +61,34 @@ impl Half {
 
 /// The writing half of a connection. A task of the connection owns the queue and writes frames of several
 /// callers together.
-pub(crate) struct Out {
-    half: Mutex<Half>,
+pub(crate) struct FrameWriter {
+    socket: Mutex<BufferedSocket>,
     /// Number of frames that are queued or taken from the queue, but not yet written. New frames must not
     /// overtake them.
     queued: AtomicUsize,
 }
 
-impl Out {
-    pub fn new(write: WriteHalf) -> Out {
+impl FrameWriter {
+    pub fn new(write: WriteHalf) -> FrameWriter {
         let write = BufWriter::with_capacity(BUFFER_BYTES, write);
-        Out { half: Mutex::new(Half { write, rest: None }), queued: AtomicUsize::new(0) }
+        FrameWriter {
+            socket: Mutex::new(BufferedSocket { write, partial_frame: None }),
+            queued: AtomicUsize::new(0),
+        }
     }
 
     /// Queues a frame for the writer task. If the frame is `alone` and the queue is empty, batching gains
     /// nothing, so the caller writes it directly.
-    pub fn put(&self, slot: mpsc::Permit<Queued>, mut frame: Queued, alone: bool) {
+    pub fn put(&self, slot: mpsc::Permit<QueuedFrame>, mut frame: QueuedFrame, alone: bool) {
         if alone
-            && let Ok(mut half) = self.half.try_lock()
+            && let Ok(mut socket) = self.socket.try_lock()
             && self.queued.load(Ordering::Acquire) == 0
-            && !half.is_behind()
+            && !socket.has_unsent()
         {
-            match half.begin(frame) {
-                Ok(()) if !half.is_behind() => return,
+            match socket.try_write(frame) {
+                Ok(()) if !socket.has_unsent() => return,
                 // An empty frame wakes the connection's task, which first writes the rest of this one.
-                Ok(()) => frame = Queued::default(),
+                Ok(()) => frame = QueuedFrame::default(),
                 Err(unsent) => frame = unsent,
             }
         }
@@ -93,19 +97,19 @@ impl Out {
     }
 
     /// Writes all queued frames.
-    pub async fn write(&self, first: Queued, queue: &mut mpsc::Receiver<Queued>) -> io::Result<()> {
-        let mut half = self.half.lock().await;
-        if let Some(rest) = half.rest.take() {
-            half.put(rest).await?;
+    pub async fn write(&self, first: QueuedFrame, queue: &mut mpsc::Receiver<QueuedFrame>) -> io::Result<()> {
+        let mut socket = self.socket.lock().await;
+        if let Some(partial_frame) = socket.partial_frame.take() {
+            socket.put(partial_frame).await?;
         }
         let mut next = Some(first);
         let mut written = 0;
         while let Some(frame) = next {
-            half.put(frame).await?;
+            socket.put(frame).await?;
             written += 1;
             next = queue.try_recv().ok();
         }
-        half.write.flush().await?;
+        socket.write.flush().await?;
         self.queued.fetch_sub(written, Ordering::AcqRel);
         Ok(())
     }
@@ -113,31 +117,31 @@ impl Out {
     /// Shuts down the sending direction, even while other references to it exist.
     pub async fn shutdown(&self) {
         // If the other side is gone, an error does not matter.
-        let _ = self.half.lock().await.write.get_mut().shutdown().await;
+        let _ = self.socket.lock().await.write.get_mut().shutdown().await;
     }
 
     /// Whether a frame waits to be written.
     #[cfg(test)]
-    pub fn is_behind(&self) -> bool {
+    pub fn has_unsent(&self) -> bool {
         self.queued.load(Ordering::Acquire) > 0
     }
 
     /// Whether encrypted data waits for space in the socket.
     #[cfg(test)]
-    pub fn has_encrypted(&self) -> bool {
-        self.half.try_lock().expect("nothing is written").write.get_ref().is_behind()
+    pub fn has_unsent_ciphertext(&self) -> bool {
+        self.socket.try_lock().expect("nothing is written").write.get_ref().has_unsent()
     }
 
     /// Makes the socket's send buffer small, so that it often takes only a part.
     #[cfg(test)]
-    pub fn shrink(&self) {
-        let half = self.half.try_lock().expect("nothing is written");
-        half.write.get_ref().socket().set_send_buffer_size(128 * 1024).expect("it is allowed");
+    pub fn shrink_send_buffer(&self) {
+        let socket = self.socket.try_lock().expect("nothing is written");
+        socket.write.get_ref().socket().set_send_buffer_size(128 * 1024).expect("it is allowed");
     }
 
     /// Blocks all writes until the returned guard is dropped.
     #[cfg(test)]
-    pub fn hold(&self) -> impl Sized {
-        self.half.try_lock().expect("nothing is written")
+    pub fn block_writes(&self) -> impl Sized {
+        self.socket.try_lock().expect("nothing is written")
     }
 }

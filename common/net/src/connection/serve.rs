@@ -2,10 +2,10 @@
 
 use crate::connection::greeting::{Peer, greet};
 use crate::connection::local_socket;
-use crate::connection::out::{Out, Queued};
+use crate::connection::out::{FrameWriter, QueuedFrame};
 use crate::connection::stream::{self, ReadHalf, WriteHalf};
-use crate::connection::untaken::{ConnAnswers, UntakenAnswers};
-use crate::{Credentials, Frame, Newcomers, Payload, Place, ReadFrame, read_allowed};
+use crate::connection::untaken::{BacklogHandle, ReplyBacklogs};
+use crate::{Credentials, Frame, Newcomers, Payload, Place, ReadFrame, read_frame_if};
 use common::limits::CONNS_MAX;
 use common::wire::frame::Kind;
 use common::wire::{self, Message};
@@ -24,19 +24,19 @@ use tokio::sync::{Semaphore, mpsc};
 /// Maximum number of unfinished requests of one connection.
 const IN_FLIGHT_MAX: usize = 1024;
 /// Maximum time for a caller to introduce itself.
-pub(crate) const HELLO_LIMIT: Duration = Duration::from_secs(5);
+pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum time that a caller without a certificate can stay connected by TLS. Joining the cluster takes less time.
-const STRANGER_LIMIT: Duration = Duration::from_secs(60);
+const ANONYMOUS_CONN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Maximum number of requests on one connection from a caller without a certificate.
-const STRANGER_REQUESTS_MAX: usize = 16;
+const ANONYMOUS_REQUESTS_MAX: usize = 16;
 
 /// Longest frames that members other than masters may send, in bytes.
-const MEMBER_BYTES: usize = 512 * 1024;
+const MEMBER_FRAME_BYTES_MAX: usize = 512 * 1024;
 
 /// An answer that is encoded when it is sent.
 pub struct Reply {
-    kind_frame: Box<dyn FnOnce(ClusterId, u64) -> Vec<u8> + Send>,
+    encode_frame: Box<dyn FnOnce(ClusterId, u64) -> Vec<u8> + Send>,
     payload: Payload,
     snapshot: u64,
 }
@@ -45,8 +45,8 @@ impl Reply {
     /// An answer with this message.
     pub fn new<M: Message + Send + 'static>(message: M, payload: Payload) -> Reply {
         let len = payload.iter().map(|p| p.len()).sum();
-        let kind_frame = Box::new(move |cluster, request| wire::frame(cluster, request, 0, &message, len));
-        Reply { kind_frame, payload, snapshot: 0 }
+        let encode_frame = Box::new(move |cluster, request| wire::frame(cluster, request, 0, &message, len));
+        Reply { encode_frame, payload, snapshot: 0 }
     }
 
     /// Sets the header's snapshot number: the latest that the sender knows of.
@@ -102,16 +102,16 @@ pub async fn serve<H: Handler>(listener: TcpListener, cluster: ClusterId, handle
 pub async fn serve_as<H: Handler>(
     listener: TcpListener,
     cluster: ClusterId,
-    with: Credentials,
+    credentials: Credentials,
     handler: Arc<H>,
 ) {
-    serve_boxed(listener, cluster, with, handler).await;
+    serve_boxed(listener, cluster, credentials, handler).await;
 }
 
 fn serve_boxed(
     listener: TcpListener,
     cluster: ClusterId,
-    with: Credentials,
+    credentials: Credentials,
     handler: Arc<dyn AnyHandler>,
 ) -> BoxFuture<'static, ()> {
     let files = crate::host::files::open_max();
@@ -123,14 +123,14 @@ fn serve_boxed(
             "the limit on open files (ulimit -n) is low: further connections have to wait"
         );
     }
-    Box::pin(serve_some(listener, cluster, with, handler, conns))
+    Box::pin(serve_up_to(listener, cluster, credentials, handler, conns))
 }
 
 /// Like `serve_as`, with at most this many connections of members at a time.
-pub(crate) async fn serve_some(
+pub(crate) async fn serve_up_to(
     listener: TcpListener,
     cluster: ClusterId,
-    with: Credentials,
+    credentials: Credentials,
     handler: Arc<dyn AnyHandler>,
     conns: usize,
 ) {
@@ -141,15 +141,15 @@ pub(crate) async fn serve_some(
     let limits = Limits {
         newcomers: Newcomers::beside(conns),
         members: Arc::new(Semaphore::new(conns)),
-        untaken: Arc::default(),
+        backlog: Arc::default(),
     };
     loop {
         match local_socket::accept_any(&listener, &here).await.and_then(stream::split) {
             Ok((read, write)) => {
                 let place = limits.newcomers.place().await;
-                let (with, handler, limits) = (with.clone(), handler.clone(), limits.clone());
+                let (credentials, handler, limits) = (credentials.clone(), handler.clone(), limits.clone());
                 tokio::spawn(async move {
-                    connection(read, write, cluster, &with, handler, place, &limits).await
+                    serve_connection(read, write, cluster, &credentials, handler, place, &limits).await
                 });
             }
             Err(error) => {
@@ -167,30 +167,30 @@ pub(crate) async fn serve_some(
 struct Limits {
     newcomers: Arc<Newcomers>,
     members: Arc<Semaphore>,
-    untaken: Arc<UntakenAnswers>,
+    backlog: Arc<ReplyBacklogs>,
 }
 
 /// Sends the answers of a connection, and counts its unfinished requests.
 #[derive(Clone)]
 struct ReplyQueue {
     cluster: ClusterId,
-    out: Arc<Out>,
-    queue: mpsc::Sender<Queued>,
+    out: Arc<FrameWriter>,
+    queue: mpsc::Sender<QueuedFrame>,
     in_flight: Arc<Semaphore>,
-    untaken: Arc<ConnAnswers>,
+    backlog: Arc<BacklogHandle>,
 }
 
 impl ReplyQueue {
     /// Sends an answer. If another one may follow at once (`more`), both are written together.
     async fn send(&self, request: u64, reply: Reply, more: bool) {
-        let Reply { kind_frame, payload, snapshot } = reply;
-        let head = wire::with_snapshot(kind_frame(self.cluster, request), snapshot);
+        let Reply { encode_frame, payload, snapshot } = reply;
+        let head = wire::with_snapshot(encode_frame(self.cluster, request), snapshot);
         let bytes = head.len() + payload.iter().map(|part| part.len()).sum::<usize>();
-        let head = self.untaken.count(head, bytes);
+        let head = self.backlog.charge(head, bytes);
         let alone = !more && self.in_flight.available_permits() == IN_FLIGHT_MAX - 1;
         // If the connection is closed, the reply is discarded.
         if let Ok(slot) = self.queue.reserve().await {
-            self.out.put(slot, Queued { head, payload }, alone);
+            self.out.put(slot, QueuedFrame { head, payload }, alone);
         }
     }
 
@@ -202,18 +202,18 @@ impl ReplyQueue {
 
 /// Serves a connection until it ends. The caller occupies the slot `place` until it has authenticated as a
 /// member.
-async fn connection(
+async fn serve_connection(
     read: ReadHalf,
     mut write: WriteHalf,
     cluster: ClusterId,
-    with: &Credentials,
+    credentials: &Credentials,
     handler: Arc<dyn AnyHandler>,
     place: Place,
     limits: &Limits,
 ) {
     let mut read = BufReader::with_capacity(32 * 1024, read);
     let greeted = tokio::select! {
-        greeted = tokio::time::timeout(HELLO_LIMIT, greet(&mut read, &mut write, cluster, with)) => greeted,
+        greeted = tokio::time::timeout(HELLO_TIMEOUT, greet(&mut read, &mut write, cluster, credentials)) => greeted,
         () = place.ended() => return,
     };
     let peer = match greeted {
@@ -236,26 +236,26 @@ async fn connection(
     };
     let socket = read.get_ref().socket().clone();
     let (queue, queued) = mpsc::channel(IN_FLIGHT_MAX);
-    let out = Arc::new(Out::new(write));
+    let out = Arc::new(FrameWriter::new(write));
     let mut writer = tokio::spawn(write_answers(out.clone(), queued));
     let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
-    let untaken = ConnAnswers::new(&limits.untaken);
-    let answers = ReplyQueue { cluster, out, queue, in_flight, untaken: untaken.clone() };
+    let backlog = BacklogHandle::new(&limits.backlog);
+    let answers = ReplyQueue { cluster, out, queue, in_flight, backlog: backlog.clone() };
     let served = async {
         answer_requests(&mut read, &peer, answers, &*handler).await;
         let _ = (&mut writer).await;
     };
-    let stranger_has_to_go = async {
+    let anonymous_evicted = async {
         match place {
-            Some(place) => drop(tokio::time::timeout(STRANGER_LIMIT, place.ended()).await),
+            Some(place) => drop(tokio::time::timeout(ANONYMOUS_CONN_TIMEOUT, place.ended()).await),
             None => std::future::pending().await,
         }
     };
     tokio::select! {
         biased;
         () = served => return,
-        () = stranger_has_to_go => {}
-        () = untaken.ended() => tracing::debug!(?peer, "closed: this caller does not take its answers"),
+        () = anonymous_evicted => {}
+        () = backlog.evicted() => tracing::debug!(?peer, "closed: this caller does not take its answers"),
     }
     writer.abort();
     // Shut down explicitly, because pending requests still hold references to the socket.
@@ -271,10 +271,10 @@ async fn answer_requests(
 ) {
     let mut handle = handler.for_connection(peer);
     let requests_max =
-        if peer.identity == PeerIdentity::Stranger { STRANGER_REQUESTS_MAX } else { usize::MAX };
+        if peer.identity == PeerIdentity::Stranger { ANONYMOUS_REQUESTS_MAX } else { usize::MAX };
     for _ in 0..requests_max {
-        answers.untaken.taken().await;
-        let frame = match read_allowed(read, |kind| may_send(&peer.identity, kind)).await {
+        answers.backlog.below_limit().await;
+        let frame = match read_frame_if(read, |kind| may_send(&peer.identity, kind)).await {
             ReadFrame::Frame(frame) if frame.header.cluster == answers.cluster => frame,
             ReadFrame::Frame(_) => return answers.refuse(Code::WrongCluster).await,
             ReadFrame::Bad(code) => return answers.refuse(code).await,
@@ -307,13 +307,15 @@ async fn answer_requests(
 fn may_send(caller: &PeerIdentity, kind: Kind) -> Result<(), Code> {
     let may = match caller {
         PeerIdentity::Open | PeerIdentity::Member { who: Principal::Master(_), .. } => true,
-        PeerIdentity::Member { .. } => kind.body_bytes_max() + kind.payload_bytes_max() <= MEMBER_BYTES,
+        PeerIdentity::Member { .. } => {
+            kind.body_bytes_max() + kind.payload_bytes_max() <= MEMBER_FRAME_BYTES_MAX
+        }
         PeerIdentity::Stranger => matches!(kind, Kind::MasterRequest | Kind::StoreRequest),
     };
     if may { Ok(()) } else { Err(Code::NoRight) }
 }
 
-async fn write_answers(out: Arc<Out>, mut queue: mpsc::Receiver<Queued>) {
+async fn write_answers(out: Arc<FrameWriter>, mut queue: mpsc::Receiver<QueuedFrame>) {
     while let Some(first) = queue.recv().await {
         if out.write(first, &mut queue).await.is_err() {
             // The reading side notices the error by itself, and senders find the queue closed.

@@ -25,25 +25,25 @@ pub(crate) struct WriteHalf {
     stream: Arc<TcpStream>,
     /// Registration for writability, present only while a write is blocked. It uses a duplicate descriptor, because each descriptor can be
     /// registered only once.
-    room: Option<AsyncFd<Arc<TcpStream>>>,
+    writable: Option<AsyncFd<Arc<TcpStream>>>,
     /// Exists if the connection uses TLS.
     tls: Option<Box<Outgoing>>,
 }
 
 #[expect(deprecated, reason = "the replacement is unsafe for types that do not own their descriptor")]
-fn waited_for(stream: Arc<TcpStream>, what: Interest) -> io::Result<AsyncFd<Arc<TcpStream>>> {
+fn register(stream: Arc<TcpStream>, what: Interest) -> io::Result<AsyncFd<Arc<TcpStream>>> {
     AsyncFd::with_interest(stream, what)
 }
 
 pub(crate) fn split(stream: TcpStream) -> io::Result<(ReadHalf, WriteHalf)> {
     stream.set_nonblocking(true)?;
     let stream = Arc::new(stream);
-    let socket = Socket { stream: waited_for(stream.clone(), Interest::READABLE)?, heard: None };
-    Ok((ReadHalf { socket, tls: None }, WriteHalf { stream, room: None, tls: None }))
+    let socket = Socket { stream: register(stream.clone(), Interest::READABLE)?, last_received: None };
+    Ok((ReadHalf { socket, tls: None }, WriteHalf { stream, writable: None, tls: None }))
 }
 
 /// Switches both directions to TLS. `received` holds any bytes that arrived after the handshake.
-pub(crate) fn secure(read: &mut ReadHalf, write: &mut WriteHalf, tls: Tls, received: Vec<u8>) {
+pub(crate) fn enable_tls(read: &mut ReadHalf, write: &mut WriteHalf, tls: Tls, received: Vec<u8>) {
     let tls: SharedTls = Arc::new(Mutex::new(tls));
     read.tls = Some(Box::new(Incoming::new(tls.clone(), received)));
     write.tls = Some(Box::new(Outgoing::new(tls)));
@@ -51,9 +51,9 @@ pub(crate) fn secure(read: &mut ReadHalf, write: &mut WriteHalf, tls: Tls, recei
 
 /// Switches both directions back to plaintext. Fails if any data is buffered, since nothing may be sent
 /// between the greeting and the switch.
-pub(crate) fn make_plain(read: &mut BufReader<ReadHalf>, write: &mut WriteHalf) -> io::Result<()> {
+pub(crate) fn disable_tls(read: &mut BufReader<ReadHalf>, write: &mut WriteHalf) -> io::Result<()> {
     let is_read = read.buffer().is_empty() && read.get_ref().tls.as_ref().is_none_or(|tls| tls.is_empty());
-    if !is_read || write.is_behind() {
+    if !is_read || write.has_unsent() {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "unexpected data after the greeting"));
     }
     (read.get_mut().tls, write.tls) = (None, None);
@@ -63,24 +63,24 @@ pub(crate) fn make_plain(read: &mut BufReader<ReadHalf>, write: &mut WriteHalf) 
 /// The reading direction of a socket.
 struct Socket {
     stream: AsyncFd<Arc<TcpStream>>,
-    heard: Option<Progress>,
+    last_received: Option<Progress>,
 }
 
 impl AsyncRead for Socket {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context, buf: &mut ReadBuf) -> Poll<io::Result<()>> {
         loop {
             let mut ready = ready!(self.stream.poll_read_ready(cx))?;
-            let room = buf.initialize_unfilled();
-            let wanted = room.len();
-            match ready.try_io(|stream| stream.get_ref().as_ref().read(room)) {
+            let unfilled = buf.initialize_unfilled();
+            let wanted = unfilled.len();
+            match ready.try_io(|stream| stream.get_ref().as_ref().read(unfilled)) {
                 Ok(Ok(n)) => {
                     // A short read has drained the socket, so wait for the next readiness event.
                     if n > 0 && n < wanted {
                         ready.clear_ready();
                     }
                     buf.advance(n);
-                    if let Some(heard) = &self.heard {
-                        heard.record();
+                    if let Some(last_received) = &self.last_received {
+                        last_received.record();
                     }
                     return Poll::Ready(Ok(()));
                 }
@@ -92,10 +92,10 @@ impl AsyncRead for Socket {
 }
 
 impl ReadHalf {
-    /// Records in `heard` when data arrives. With TLS, a part of a record counts, too: on a slow link, the rest
+    /// Records in `last_received` when data arrives. With TLS, a part of a record counts, too: on a slow link, the rest
     /// can take long.
-    pub fn record_arrivals(&mut self, heard: Progress) {
-        self.socket.heard = Some(heard);
+    pub fn record_arrivals(&mut self, last_received: Progress) {
+        self.socket.last_received = Some(last_received);
     }
 
     /// Whether the data is encrypted.
@@ -120,20 +120,20 @@ impl AsyncRead for ReadHalf {
 
 /// Writes to a connection. If the other side is gone, this returns an error instead of raising `SIGPIPE`.
 /// Commands and mounts keep that signal's default action, so it would end them.
-fn put(stream: &TcpStream, parts: &[IoSlice]) -> io::Result<usize> {
+fn send_without_sigpipe(stream: &TcpStream, parts: &[IoSlice]) -> io::Result<usize> {
     Ok(sendmsg(stream, parts, &mut SendAncillaryBuffer::default(), SendFlags::NOSIGNAL)?)
 }
 
 /// Writes as much as the socket takes, without waiting. With TLS, the socket may take the rest later.
 fn write(stream: &TcpStream, tls: &mut Option<Box<Outgoing>>, parts: &[IoSlice]) -> io::Result<usize> {
     match tls {
-        None => put(stream, parts),
-        Some(tls) => tls.write(parts, |records| put(stream, &[IoSlice::new(records)])),
+        None => send_without_sigpipe(stream, parts),
+        Some(tls) => tls.write(parts, |records| send_without_sigpipe(stream, &[IoSlice::new(records)])),
     }
 }
 
 impl WriteHalf {
-    /// Writes without waiting. If `is_behind` then, a later write or flush must send the rest.
+    /// Writes without waiting. If `has_unsent` then, a later write or flush must send the rest.
     pub(crate) fn try_write_vectored(&mut self, parts: &[IoSlice]) -> io::Result<usize> {
         write(&self.stream, &mut self.tls, parts)
     }
@@ -144,8 +144,8 @@ impl WriteHalf {
     }
 
     /// Whether encrypted data that was reported as written is still buffered.
-    pub(crate) fn is_behind(&self) -> bool {
-        self.tls.as_ref().is_some_and(|tls| tls.is_behind())
+    pub(crate) fn has_unsent(&self) -> bool {
+        self.tls.as_ref().is_some_and(|tls| tls.has_unsent())
     }
 }
 
@@ -159,19 +159,19 @@ impl AsyncWrite for WriteHalf {
         cx: &mut Context,
         parts: &[IoSlice],
     ) -> Poll<io::Result<usize>> {
-        let WriteHalf { stream, room, tls } = &mut *self;
+        let WriteHalf { stream, writable, tls } = &mut *self;
         loop {
-            let Some(waiting) = room else {
+            let Some(waiting) = writable else {
                 match write(stream, tls, parts) {
                     Err(e) if e.kind() == io::ErrorKind::WouldBlock => {
-                        *room = Some(waited_for(Arc::new(stream.try_clone()?), Interest::WRITABLE)?);
+                        *writable = Some(register(Arc::new(stream.try_clone()?), Interest::WRITABLE)?);
                     }
                     done => return Poll::Ready(done),
                 }
                 continue;
             };
             if let Ok(done) = ready!(waiting.poll_write_ready(cx))?.try_io(|_| write(stream, tls, parts)) {
-                *room = None;
+                *writable = None;
                 return Poll::Ready(done);
             }
         }
@@ -182,7 +182,7 @@ impl AsyncWrite for WriteHalf {
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context) -> Poll<io::Result<()>> {
-        if !self.is_behind() {
+        if !self.has_unsent() {
             return Poll::Ready(Ok(()));
         }
         self.poll_write_vectored(cx, &[]).map_ok(drop)

@@ -1,7 +1,7 @@
 //! Tests of connections that use TLS, and of those that should.
 
 use crate::connection::local_socket;
-use crate::connection::serve::{HELLO_LIMIT, serve_some};
+use crate::connection::serve::{HELLO_TIMEOUT, serve_up_to};
 use crate::{
     Authority, Conn, Credential, Credentials, Expected, Frame, Handler, Introduction, Masters, NetError,
     Plain, Reply, ReplyFuture, Unanswered, Wait, serve_as,
@@ -170,7 +170,7 @@ async fn callers_without_a_certificate_do_not_keep_members_out() {
     let authority = Authority::new();
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let addr = listener.local_addr().expect("an address");
-    tokio::spawn(serve_some(listener, CLUSTER, credentials(&authority, MASTER), Arc::<Echo>::default(), 1));
+    tokio::spawn(serve_up_to(listener, CLUSTER, credentials(&authority, MASTER), Arc::<Echo>::default(), 1));
     let dial = async |with| {
         let who = introduce(Caller::Client, with);
         Conn::dial_as(&addr.to_string(), &who, Expected::Master, LIMIT).await.expect("it answers")
@@ -179,7 +179,7 @@ async fn callers_without_a_certificate_do_not_keep_members_out() {
     let _silent: Vec<_> = (0..5).map(|_| TcpStream::connect(addr).expect("it listens")).collect();
     let began = Instant::now();
     returns_payload(&dial(credentials(&authority, CLIENT)).await, b"hello").await;
-    assert!(began.elapsed() < HELLO_LIMIT, "it had to wait until the others were late");
+    assert!(began.elapsed() < HELLO_TIMEOUT, "it had to wait until the others were late");
 }
 
 /// Counts requests, and answers each with the longest payload.

@@ -10,132 +10,132 @@ use tokio::sync::Notify;
 
 /// Maximum size of the queued replies of all connections, in bytes. Above it, the connection that has been
 /// stalled longest is closed.
-const ALL_BYTES_MAX: usize = 4 * CONN_QUEUE_BYTES_MAX;
+const TOTAL_BYTES_MAX: usize = 4 * CONN_QUEUE_BYTES_MAX;
 
 /// The queued replies of all connections of a server.
 #[derive(Default)]
-pub(crate) struct UntakenAnswers(Mutex<Untaken>);
+pub(crate) struct ReplyBacklogs(Mutex<Backlogs>);
 
 #[derive(Default)]
-struct Untaken {
+struct Backlogs {
     bytes: usize,
-    next: u64,
+    last_number: u64,
     /// By connection number. Evicted connections are removed.
-    conns: HashMap<u64, Owed>,
+    conns: HashMap<u64, Backlog>,
 }
 
 /// The size and age of one connection's queue of replies.
-struct Owed {
+struct Backlog {
     bytes: usize,
     /// When the caller last read a reply, or the queue was last empty.
-    took: Instant,
+    last_read_at: Instant,
     signals: Arc<Signals>,
 }
 
 #[derive(Default)]
 struct Signals {
-    fewer: Notify,
-    end: Notify,
+    drained: Notify,
+    evict: Notify,
 }
 
-impl Untaken {
+impl Backlogs {
     fn add(&mut self, number: u64, bytes: usize) {
-        let Some(owed) = self.conns.get_mut(&number) else { return };
-        if owed.bytes == 0 {
-            owed.took = Instant::now();
+        let Some(backlog) = self.conns.get_mut(&number) else { return };
+        if backlog.bytes == 0 {
+            backlog.last_read_at = Instant::now();
         }
-        owed.bytes += bytes;
+        backlog.bytes += bytes;
         self.bytes += bytes;
-        if owed.bytes > CONN_QUEUE_BYTES_MAX {
-            self.end(number);
+        if backlog.bytes > CONN_QUEUE_BYTES_MAX {
+            self.evict(number);
         }
-        while self.bytes > ALL_BYTES_MAX {
-            let owing = self.conns.iter().filter(|(_, owed)| owed.bytes > 0);
-            let slowest = owing.min_by_key(|(_, owed)| owed.took).map(|(number, _)| *number);
-            self.end(slowest.expect("the sum is not 0"));
+        while self.bytes > TOTAL_BYTES_MAX {
+            let nonempty = self.conns.iter().filter(|(_, backlog)| backlog.bytes > 0);
+            let slowest = nonempty.min_by_key(|(_, backlog)| backlog.last_read_at).map(|(number, _)| *number);
+            self.evict(slowest.expect("the sum is not 0"));
         }
     }
 
-    fn took(&mut self, number: u64, bytes: usize) {
-        let Some(owed) = self.conns.get_mut(&number) else { return };
-        owed.bytes -= bytes;
-        owed.took = Instant::now();
+    fn release(&mut self, number: u64, bytes: usize) {
+        let Some(backlog) = self.conns.get_mut(&number) else { return };
+        backlog.bytes -= bytes;
+        backlog.last_read_at = Instant::now();
         self.bytes -= bytes;
-        owed.signals.fewer.notify_one();
+        backlog.signals.drained.notify_one();
     }
 
-    fn end(&mut self, number: u64) {
-        if let Some(owed) = self.conns.remove(&number) {
-            self.bytes -= owed.bytes;
-            owed.signals.end.notify_one();
+    fn evict(&mut self, number: u64) {
+        if let Some(backlog) = self.conns.remove(&number) {
+            self.bytes -= backlog.bytes;
+            backlog.signals.evict.notify_one();
         }
     }
 }
 
 /// A connection's handle for accounting its queued replies.
-pub(crate) struct ConnAnswers {
-    all: Arc<UntakenAnswers>,
+pub(crate) struct BacklogHandle {
+    all: Arc<ReplyBacklogs>,
     number: u64,
     signals: Arc<Signals>,
 }
 
-impl ConnAnswers {
-    pub fn new(all: &Arc<UntakenAnswers>) -> Arc<ConnAnswers> {
+impl BacklogHandle {
+    pub fn new(all: &Arc<ReplyBacklogs>) -> Arc<BacklogHandle> {
         let signals = Arc::<Signals>::default();
-        let owed = Owed { bytes: 0, took: Instant::now(), signals: signals.clone() };
-        let mut untaken = all.0.lock().expect("never poisoned");
-        untaken.next += 1;
-        let number = untaken.next;
-        untaken.conns.insert(number, owed);
-        drop(untaken);
-        Arc::new(ConnAnswers { all: all.clone(), number, signals })
+        let backlog = Backlog { bytes: 0, last_read_at: Instant::now(), signals: signals.clone() };
+        let mut backlogs = all.0.lock().expect("never poisoned");
+        backlogs.last_number += 1;
+        let number = backlogs.last_number;
+        backlogs.conns.insert(number, backlog);
+        drop(backlogs);
+        Arc::new(BacklogHandle { all: all.clone(), number, signals })
     }
 
     /// Charges `bytes` to the connection until the returned buffer is dropped.
-    pub fn count(self: &Arc<Self>, head: Vec<u8>, bytes: usize) -> Bytes {
+    pub fn charge(self: &Arc<Self>, head: Vec<u8>, bytes: usize) -> Bytes {
         self.all.0.lock().expect("never poisoned").add(self.number, bytes);
-        Bytes::from_owner(Counted { head, bytes, conn: self.clone() })
+        Bytes::from_owner(ChargedReply { head, bytes, conn: self.clone() })
     }
 
     /// Waits until at most `CONN_ANSWERS_BYTES_MAX` bytes of replies are queued.
-    pub async fn taken(&self) {
-        let is_behind = || {
-            let untaken = self.all.0.lock().expect("never poisoned");
-            untaken.conns.get(&self.number).is_some_and(|owed| owed.bytes > CONN_ANSWERS_BYTES_MAX)
+    pub async fn below_limit(&self) {
+        let is_over_limit = || {
+            let backlogs = self.all.0.lock().expect("never poisoned");
+            backlogs.conns.get(&self.number).is_some_and(|backlog| backlog.bytes > CONN_ANSWERS_BYTES_MAX)
         };
-        while is_behind() {
-            self.signals.fewer.notified().await;
+        while is_over_limit() {
+            self.signals.drained.notified().await;
         }
     }
 
     /// Completes when the connection must be closed because its caller reads too slowly.
-    pub async fn ended(&self) {
-        self.signals.end.notified().await;
+    pub async fn evicted(&self) {
+        self.signals.evict.notified().await;
     }
 }
 
-impl Drop for ConnAnswers {
+impl Drop for BacklogHandle {
     fn drop(&mut self) {
-        self.all.0.lock().expect("never poisoned").end(self.number);
+        self.all.0.lock().expect("never poisoned").evict(self.number);
     }
 }
 
 /// Header and body of a queued reply. Dropping it releases the charged bytes.
-struct Counted {
+struct ChargedReply {
     head: Vec<u8>,
     bytes: usize,
-    conn: Arc<ConnAnswers>,
+    conn: Arc<BacklogHandle>,
 }
 
-impl AsRef<[u8]> for Counted {
+impl AsRef<[u8]> for ChargedReply {
     fn as_ref(&self) -> &[u8] {
         &self.head
     }
 }
 
-impl Drop for Counted {
+impl Drop for ChargedReply {
     fn drop(&mut self) {
-        self.conn.all.0.lock().expect("never poisoned").took(self.conn.number, self.bytes);
+        self.conn.all.0.lock().expect("never poisoned").release(self.conn.number, self.bytes);
     }
 }
 
@@ -147,25 +147,25 @@ mod tests {
     #[test]
     fn the_connection_that_has_waited_longest_ends_when_all_owe_too_much() {
         let all = Arc::default();
-        let conns: Vec<_> = (0..5).map(|_| ConnAnswers::new(&all)).collect();
-        let part = ALL_BYTES_MAX / 4;
-        let mut owed: Vec<_> = conns[..4].iter().map(|conn| conn.count(vec![], part)).collect();
-        assert!(conns.iter().all(|conn| conn.ended().now_or_never().is_none()));
+        let conns: Vec<_> = (0..5).map(|_| BacklogHandle::new(&all)).collect();
+        let part = TOTAL_BYTES_MAX / 4;
+        let mut backlog: Vec<_> = conns[..4].iter().map(|conn| conn.charge(vec![], part)).collect();
+        assert!(conns.iter().all(|conn| conn.evicted().now_or_never().is_none()));
         // The first one takes an answer, so the second one is the slowest.
-        drop(owed.remove(0));
-        owed.extend([conns[0].count(vec![], part), conns[4].count(vec![], 1)]);
-        let ended: Vec<bool> = conns.iter().map(|conn| conn.ended().now_or_never().is_some()).collect();
-        assert_eq!(ended, [false, true, false, false, false]);
-        drop(owed);
+        drop(backlog.remove(0));
+        backlog.extend([conns[0].charge(vec![], part), conns[4].charge(vec![], 1)]);
+        let evicted: Vec<bool> = conns.iter().map(|conn| conn.evicted().now_or_never().is_some()).collect();
+        assert_eq!(evicted, [false, true, false, false, false]);
+        drop(backlog);
         assert_eq!(all.0.lock().unwrap().bytes, 0);
     }
 
     #[test]
     fn a_connection_that_owes_too_much_ends() {
-        let conn = ConnAnswers::new(&Arc::default());
-        let _first = conn.count(vec![], CONN_QUEUE_BYTES_MAX);
-        assert!(conn.ended().now_or_never().is_none() && conn.taken().now_or_never().is_none());
-        let _second = conn.count(vec![], 1);
-        assert!(conn.ended().now_or_never().is_some());
+        let conn = BacklogHandle::new(&Arc::default());
+        let _first = conn.charge(vec![], CONN_QUEUE_BYTES_MAX);
+        assert!(conn.evicted().now_or_never().is_none() && conn.below_limit().now_or_never().is_none());
+        let _second = conn.charge(vec![], 1);
+        assert!(conn.evicted().now_or_never().is_some());
     }
 }

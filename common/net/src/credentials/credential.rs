@@ -165,7 +165,7 @@ impl Credential {
         let signer = signer_of(&certificate, &authorities);
         let chain = vec![certificate];
         let private = || PrivateKeyDer::from(PrivatePkcs8KeyDer::from(secret.0.clone()));
-        let calling = calling(provider, roots.clone())
+        let calling = client_config_builder(provider, roots.clone())
             .with_client_auth_cert(chain.clone(), private())
             .map_err(|error| format!("certificate: {error}"))?;
         let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider.clone())
@@ -195,7 +195,7 @@ impl Credential {
 
     /// A credential that verifies masters but has no certificate of its own, for a host that is joining.
     pub fn stranger(cluster: ClusterId, authority: PublicKey) -> Arc<Credential> {
-        let calling = calling(&PROVIDER, roots(&[authority])).with_no_client_auth();
+        let calling = client_config_builder(&PROVIDER, roots(&[authority])).with_no_client_auth();
         Arc::new(Credential {
             cluster,
             authorities: vec![authority],
@@ -272,13 +272,13 @@ struct Held {
 pub struct Credentials(Arc<RwLock<Held>>);
 
 impl Credentials {
-    fn held(&self) -> RwLockReadGuard<'_, Held> {
+    fn state(&self) -> RwLockReadGuard<'_, Held> {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The current credential; `None` in an open cluster.
     pub fn get(&self) -> Option<Arc<Credential>> {
-        self.held().credential.clone()
+        self.state().credential.clone()
     }
 
     /// Replaces the credential for all future connections.
@@ -288,7 +288,7 @@ impl Credentials {
 
     /// The policy for plaintext connections, which applies once the process has a credential.
     pub fn plain(&self) -> Plain {
-        self.held().plain
+        self.state().plain
     }
 
     /// Sets the plaintext policy for all future connections.
@@ -298,14 +298,14 @@ impl Credentials {
 
     /// Whether callers without TLS are served.
     pub fn accept_plain(&self) -> bool {
-        let held = self.held();
-        held.credential.is_none() || held.plain != Plain::Refused
+        let state = self.state();
+        state.credential.is_none() || state.plain != Plain::Refused
     }
 
     /// Whether the process itself may call without TLS.
     pub fn may_call_plain(&self) -> bool {
-        let held = self.held();
-        held.credential.is_none() || held.plain == Plain::Used
+        let state = self.state();
+        state.credential.is_none() || state.plain == Plain::Used
     }
 }
 
@@ -357,7 +357,7 @@ fn roots(authorities: &[PublicKey]) -> Arc<RootCertStore> {
     Arc::new(RootCertStore { roots: authorities.iter().map(trust_anchor).collect() })
 }
 
-fn calling(
+fn client_config_builder(
     provider: &Arc<CryptoProvider>,
     roots: Arc<RootCertStore>,
 ) -> rustls::ConfigBuilder<ClientConfig, rustls::client::WantsClientCert> {

@@ -8,12 +8,12 @@ use std::ops::{Deref, DerefMut};
 use std::sync::Mutex;
 
 /// Number of unused buffers that are kept. They take at most 8 MiB.
-const KEPT_MAX: usize = 32;
+const POOL_BUFFERS_MAX: usize = 32;
 /// Only lengths from this up to `PIECE_BYTES_MAX` use the pool. Other lengths are allocated normally.
-const REUSED_FROM: usize = PIECE_BYTES_MAX / 4;
+const POOLED_BYTES_MIN: usize = PIECE_BYTES_MAX / 4;
 
 /// Unused buffers of `PIECE_BYTES_MAX`.
-static KEPT: Mutex<Vec<Vec<u8>>> = Mutex::new(vec![]);
+static POOL: Mutex<Vec<Vec<u8>>> = Mutex::new(vec![]);
 
 /// A buffer that returns to a pool when dropped. It can contain old data, so its owner must overwrite all of
 /// it.
@@ -25,15 +25,15 @@ pub struct Buffer {
 
 impl Buffer {
     pub fn new(len: usize) -> Buffer {
-        let bytes = match (REUSED_FROM..=PIECE_BYTES_MAX).contains(&len) {
-            true => KEPT.lock().expect("never poisoned").pop().unwrap_or_else(|| vec![0; PIECE_BYTES_MAX]),
+        let bytes = match (POOLED_BYTES_MIN..=PIECE_BYTES_MAX).contains(&len) {
+            true => POOL.lock().expect("never poisoned").pop().unwrap_or_else(|| vec![0; PIECE_BYTES_MAX]),
             false => vec![0; len],
         };
         Buffer { bytes, len }
     }
 
-    fn is_reused(&self) -> bool {
-        (REUSED_FROM..=PIECE_BYTES_MAX).contains(&self.len)
+    fn is_pooled(&self) -> bool {
+        (POOLED_BYTES_MIN..=PIECE_BYTES_MAX).contains(&self.len)
     }
 }
 
@@ -58,7 +58,7 @@ impl AsRef<[u8]> for Buffer {
 
 impl From<Buffer> for Bytes {
     fn from(mut buffer: Buffer) -> Bytes {
-        match buffer.is_reused() {
+        match buffer.is_pooled() {
             true => Bytes::from_owner(buffer),
             false => take(&mut buffer.bytes).into(),
         }
@@ -67,10 +67,10 @@ impl From<Buffer> for Bytes {
 
 impl Drop for Buffer {
     fn drop(&mut self) {
-        if self.is_reused() {
-            let mut kept = KEPT.lock().expect("never poisoned");
-            if kept.len() < KEPT_MAX {
-                kept.push(take(&mut self.bytes));
+        if self.is_pooled() {
+            let mut pool = POOL.lock().expect("never poisoned");
+            if pool.len() < POOL_BUFFERS_MAX {
+                pool.push(take(&mut self.bytes));
             }
         }
     }
@@ -87,7 +87,7 @@ mod tests {
             buffer.fill(byte);
             Bytes::from(buffer)
         };
-        for len in [0, 1, REUSED_FROM, PIECE_BYTES_MAX, PIECE_BYTES_MAX + 1] {
+        for len in [0, 1, POOLED_BYTES_MIN, PIECE_BYTES_MAX, PIECE_BYTES_MAX + 1] {
             let first = filled(len, 1);
             let part = first.slice(..len.min(2));
             drop(first);
@@ -95,8 +95,8 @@ mod tests {
             assert!(part.iter().all(|byte| *byte == 1));
             assert!(second.len() == len && second.iter().all(|byte| *byte == 2));
         }
-        let all: Vec<Bytes> = (0..2 * KEPT_MAX).map(|_| filled(PIECE_BYTES_MAX, 3)).collect();
+        let all: Vec<Bytes> = (0..2 * POOL_BUFFERS_MAX).map(|_| filled(PIECE_BYTES_MAX, 3)).collect();
         drop(all);
-        assert!((1..=KEPT_MAX).contains(&KEPT.lock().unwrap().len()));
+        assert!((1..=POOL_BUFFERS_MAX).contains(&POOL.lock().unwrap().len()));
     }
 }

@@ -4,7 +4,7 @@ use rustix::process::{Resource, getrlimit};
 
 /// Connections may use the limit on open files divided by this. The rest is reserved, because a log that
 /// cannot open its next file fails.
-const CONNS_PART: u64 = 4;
+const FILES_PER_CONN: u64 = 4;
 
 /// How many files this process may have open.
 pub fn open_max() -> u64 {
@@ -14,5 +14,5 @@ pub fn open_max() -> u64 {
 /// The number of connections that a port may accept, if `wanted` are desired, `files` may be open, and there
 /// are `ports` ports.
 pub fn conns_max(wanted: usize, files: u64, ports: u64) -> usize {
-    wanted.min((files / CONNS_PART / ports).max(1) as usize)
+    wanted.min((files / FILES_PER_CONN / ports).max(1) as usize)
 }

@@ -17,23 +17,23 @@ pub fn write_for_owner_of_directory(path: &Path, bytes: &[u8]) -> io::Result<()>
 }
 
 fn write(path: &Path, bytes: &[u8], owner_from: Option<&Metadata>) -> io::Result<()> {
-    let aside = path.with_added_extension("tmp");
+    let temporary = path.with_added_extension("tmp");
     // A temporary file left by an earlier attempt may have the wrong mode.
-    match std::fs::remove_file(&aside) {
+    match std::fs::remove_file(&temporary) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    let mut file = create(&aside)?;
+    let mut file = create(&temporary)?;
     if let Some(other) = owner_from {
         copy_owner(other, &file)?;
     }
     file.write_all(bytes)?;
     file.sync_all()?;
-    rename(&aside, path)
+    rename(&temporary, path)
 }
 
 /// Maximum number of attempts to lock a file that other processes keep replacing.
-const LOCKED_AGAIN_MAX: usize = 100;
+const LOCK_ATTEMPTS_MAX: usize = 100;
 
 /// Updates a file with a private key under a file lock. `change` gets the text, and returns the new text or
 /// `None` to keep it. Returns the text that was written.
@@ -54,7 +54,7 @@ fn lock(path: &Path) -> io::Result<File> {
     // NFS locks only files that are open for writing.
     let open = || File::options().read(true).write(true).open(path).or_else(|_| File::open(path));
     let mut file = open()?;
-    for _ in 0..LOCKED_AGAIN_MAX {
+    for _ in 0..LOCK_ATTEMPTS_MAX {
         // Some file systems have no locks. There, two processes can still change the file at the same time.
         let _ = file.lock();
         let (locked, now) = (file.metadata()?, path.metadata()?);
@@ -69,19 +69,19 @@ fn lock(path: &Path) -> io::Result<File> {
 /// Replaces a file with a private key. Owner and mode stay: the user of this process may be another one.
 fn replace_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let old = path.metadata()?;
-    let aside = path.with_added_extension(format!("{:08x}.tmp", rand::random::<u32>()));
-    let mut file = create(&aside)?;
+    let temporary = path.with_added_extension(format!("{:08x}.tmp", rand::random::<u32>()));
+    let mut file = create(&temporary)?;
     let mut write = || {
         copy_owner(&old, &file)?;
         file.set_permissions(old.permissions())?;
         file.write_all(bytes)?;
         file.sync_all()?;
-        rename(&aside, path)
+        rename(&temporary, path)
     };
     let written = write();
     if written.is_err() {
         // Best-effort cleanup; the error of the write is returned.
-        let _ = std::fs::remove_file(&aside);
+        let _ = std::fs::remove_file(&temporary);
     }
     written
 }

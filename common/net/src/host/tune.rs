@@ -16,7 +16,7 @@ const KEEPALIVE_PROBES: u32 = 3;
 /// A connection is closed when the other side has acknowledged no data for this time, since its host or
 /// network is gone. Linux applies this to keepalive probes, too, instead of their number. Data counts as unacknowledged
 /// while the receiver's buffer is full, so a busy disk must not take that long.
-const DEAD_AFTER: Duration = Duration::from_secs(60);
+const TCP_USER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Sets the options of a socket that will connect or listen. Accepted connections inherit them.
 ///
@@ -33,7 +33,7 @@ pub fn tune(socket: SockRef<'_>) -> io::Result<()> {
         .with_interval(KEEPALIVE_INTERVAL)
         .with_retries(KEEPALIVE_PROBES);
     socket.set_tcp_keepalive(&keepalive)?;
-    socket.set_tcp_user_timeout(Some(DEAD_AFTER))
+    socket.set_tcp_user_timeout(Some(TCP_USER_TIMEOUT))
 }
 
 /// A socket for a connection to this address.
@@ -86,9 +86,9 @@ mod tests {
             assert_eq!(end.tcp_keepalive_time().expect("it is known"), KEEPALIVE_IDLE);
             assert_eq!(end.tcp_keepalive_interval().expect("it is known"), KEEPALIVE_INTERVAL);
             assert_eq!(end.tcp_keepalive_retries().expect("it is known"), KEEPALIVE_PROBES);
-            assert_eq!(end.tcp_user_timeout().expect("it is known"), Some(DEAD_AFTER));
+            assert_eq!(end.tcp_user_timeout().expect("it is known"), Some(TCP_USER_TIMEOUT));
             assert!(
-                DEAD_AFTER >= KEEPALIVE_IDLE + KEEPALIVE_INTERVAL * KEEPALIVE_PROBES,
+                TCP_USER_TIMEOUT >= KEEPALIVE_IDLE + KEEPALIVE_INTERVAL * KEEPALIVE_PROBES,
                 "one lost probe ends an idle connection"
             );
         }

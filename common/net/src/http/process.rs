@@ -20,7 +20,7 @@ pub fn export(page: &mut Page) {
     page.add(&LOG_LINES_LOST, &[], LOST_LOG_LINES.load(Ordering::Relaxed));
     let cpu = clock_gettime(ClockId::ProcessCPUTime);
     page.add(&PROCESS_CPU, &[], cpu.tv_sec as f64 + cpu.tv_nsec as f64 / 1e9);
-    if let Some(bytes) = memory() {
+    if let Some(bytes) = resident_bytes() {
         page.add(&PROCESS_MEMORY, &[], bytes);
     }
     if let Ok(open) = std::fs::read_dir("/proc/self/fd") {
@@ -29,12 +29,12 @@ pub fn export(page: &mut Page) {
     }
     page.add(&PROCESS_MAX_FDS, &[], crate::host::files::open_max());
     static START: OnceLock<Option<f64>> = OnceLock::new();
-    if let Some(start) = START.get_or_init(start) {
-        page.add(&PROCESS_START, &[], start);
+    if let Some(start_time) = START.get_or_init(start_time) {
+        page.add(&PROCESS_START, &[], start_time);
     }
 }
 
-fn memory() -> Option<u64> {
+fn resident_bytes() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
     let kib: u64 = line.trim().strip_suffix(" kB")?.parse().ok()?;
@@ -42,7 +42,7 @@ fn memory() -> Option<u64> {
 }
 
 /// When the process was started, in seconds since 1970.
-fn start() -> Option<f64> {
+fn start_time() -> Option<f64> {
     let own = std::fs::read_to_string("/proc/self/stat").ok()?;
     // The second field is the name of the program, in parentheses. It can contain anything.
     let ticks: f64 = own.rsplit_once(')')?.1.split_whitespace().nth(19)?.parse().ok()?;

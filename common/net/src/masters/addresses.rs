@@ -18,7 +18,7 @@ pub(super) struct Addresses {
     members: watch::Sender<Vec<String>>,
     /// The version of `members`: number of recoveries, and applied log index. Removed or partitioned masters
     /// report a lower one.
-    state: Mutex<(u64, u64)>,
+    members_version: Mutex<(u64, u64)>,
     /// `members` (initially `configured`), plus the leader hints received since.
     known: Mutex<Vec<String>>,
     /// Counts the searches, so that each begins at another master.
@@ -47,7 +47,7 @@ impl Addresses {
     }
 
     /// Adds a leader that another master has named.
-    pub fn remember(&self, addr: &str) {
+    pub fn add_leader_hint(&self, addr: &str) {
         let mut addrs = self.known();
         if addrs.len() < ADDRS_MAX && !addrs.iter().any(|known| known == addr) {
             addrs.push(addr.into());
@@ -55,12 +55,12 @@ impl Addresses {
     }
 
     /// The order of a search: `first`, which is remembered, then the known addresses, then other configured ones.
-    pub fn for_search(&self, first: Option<&str>) -> Vec<String> {
+    pub fn search_order(&self, first: Option<&str>) -> Vec<String> {
         let mut addrs = self.known().clone();
         let next = self.searches.fetch_add(1, Ordering::Relaxed) % addrs.len().max(1);
         addrs.rotate_left(next);
         if let Some(first) = first {
-            self.remember(first);
+            self.add_leader_hint(first);
             addrs.retain(|addr| addr != first);
             addrs.insert(0, first.into());
         }
@@ -71,13 +71,13 @@ impl Addresses {
 
     /// Takes the member list from a leader's status, unless a newer list is known.
     pub fn set_members(&self, status: Status) {
-        let state = (status.term / RECOVERY_TERMS, status.applied);
+        let members_version = (status.term / RECOVERY_TERMS, status.applied);
         {
-            let mut latest = self.state.lock().expect("never poisoned");
-            if state < *latest {
+            let mut latest = self.members_version.lock().expect("never poisoned");
+            if members_version < *latest {
                 return;
             }
-            *latest = state;
+            *latest = members_version;
         }
         let members: Vec<String> = status.masters.into_iter().map(|(_, addr, _)| addr).collect();
         *self.known() = members.clone();

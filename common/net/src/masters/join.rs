@@ -15,15 +15,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Maximum time until the masters answer: long enough for several elections.
-const JOIN_LIMIT: Duration = Duration::from_secs(30);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for fetching the addresses of all masters. A member can start without them.
-const ADDRS_LIMIT: Duration = Duration::from_secs(5);
+const ADDRS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Timeout for asking one master whether it accepts a certificate.
-const STANDING_LIMIT: Duration = Duration::from_secs(2);
+const CERTIFY_TIMEOUT: Duration = Duration::from_secs(2);
 /// For how long, and at what interval, `standing` retries while no master gives a definite answer.
-const ASKED_FOR: Duration = Duration::from_secs(3);
-const ASKED_AGAIN: Duration = Duration::from_millis(100);
+const RETRY_PERIOD: Duration = Duration::from_secs(3);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Whether the masters accept a member's certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,7 +49,7 @@ async fn poll_standing(credential: &Arc<Credential>, addrs: &[String]) -> Standi
     let ask = async |addr: &String| {
         let conn = masters.dial(addr).await?;
         let request = MasterRequest::Access(AccessRequest::Certify);
-        Ok(conn.call::<_, MasterReply>(&request, 0, vec![], STANDING_LIMIT).await?.0)
+        Ok(conn.call::<_, MasterReply>(&request, 0, vec![], CERTIFY_TIMEOUT).await?.0)
     };
     let judge = |answer| match answer {
         Ok(MasterReply::Access(AccessReply::Certificate { .. })) => Standing::Accepted,
@@ -68,12 +68,12 @@ async fn poll_standing(credential: &Arc<Credential>, addrs: &[String]) -> Standi
         Standing::Refused(_) => 1,
         Standing::Unknown => 2,
     };
-    let end = Instant::now() + ASKED_FOR;
+    let end = Instant::now() + RETRY_PERIOD;
     loop {
         let answers = join_all(addrs.iter().map(ask)).await.into_iter().map(judge);
         match answers.min_by_key(rank) {
             // The masters may be electing a leader.
-            Some(Standing::Unknown) if Instant::now() < end => tokio::time::sleep(ASKED_AGAIN).await,
+            Some(Standing::Unknown) if Instant::now() < end => tokio::time::sleep(RETRY_DELAY).await,
             found => return found.unwrap_or(Standing::Unknown),
         }
     }
@@ -132,11 +132,14 @@ pub fn join<'a>(token: &'a Token, role: Role, path: &'a Path) -> BoxFuture<'a, R
 async fn obtain_certificate(token: &Token, role: Role, path: &Path) -> Result<Principal, JoinError> {
     let fail = |error: String| JoinError::File(format!("{}: {error}", path.display()));
     let secret = match read(path, token).map_err(fail)? {
-        Found::Member(who) => return Ok(who),
-        Found::Key(secret) => secret,
-        Found::Nothing => {
+        SavedCredential::Member(who) => return Ok(who),
+        SavedCredential::Key(secret) => secret,
+        SavedCredential::Nothing => {
             let (secret, _) = new_key();
-            let begun = CredentialFile { certificate: None, ..file(token, &[token.authority], &[], &secret) };
+            let begun = CredentialFile {
+                certificate: None,
+                ..credential_file(token, &[token.authority], &[], &secret)
+            };
             write(path, &begun).map_err(fail)?;
             secret
         }
@@ -145,7 +148,7 @@ async fn obtain_certificate(token: &Token, role: Role, path: &Path) -> Result<Pr
     let applicant = Applicant { key, role, name: crate::host_name() };
     let request = AccessRequest::Join { secret: token.secret.clone(), applicant };
     let stranger = Credential::stranger(token.cluster, token.authority);
-    let reply = ask(token, Caller::Client, stranger, &MasterRequest::Access(request), JOIN_LIMIT).await;
+    let reply = ask(token, Caller::Client, stranger, &MasterRequest::Access(request), JOIN_TIMEOUT).await;
     let (who, der, authorities) = match reply {
         Ok(MasterReply::Access(AccessReply::Certificate { who, der, authorities })) => {
             (who, der, authorities)
@@ -162,13 +165,13 @@ async fn obtain_certificate(token: &Token, role: Role, path: &Path) -> Result<Pr
         Err(source) => return Err(JoinError::Unanswered { addr: token.addr.clone(), source }),
     };
 
-    let mut joined = file(token, &authorities, &der, &secret);
+    let mut joined = credential_file(token, &authorities, &der, &secret);
     let credential = Credential::of(&joined).map_err(fail)?.ok_or_else(|| fail("no certificate".into()))?;
     write(path, &joined).map_err(fail)?;
     // Save the addresses of all masters. With only the token's address, the member could not start while that
     // master is down.
     if let Ok(MasterReply::Status(status)) =
-        ask(token, caller(who), credential, &MasterRequest::Status, ADDRS_LIMIT).await
+        ask(token, caller(who), credential, &MasterRequest::Status, ADDRS_TIMEOUT).await
         && !status.masters.is_empty()
     {
         joined.masters = status.masters.into_iter().map(|(_, addr, _)| addr).collect();
@@ -190,7 +193,12 @@ async fn ask(
     masters.ask(request, Wait::Short, Instant::now() + limit).await
 }
 
-fn file(token: &Token, authorities: &[PublicKey], certificate: &[u8], key: &Secret) -> CredentialFile {
+fn credential_file(
+    token: &Token,
+    authorities: &[PublicKey],
+    certificate: &[u8],
+    key: &Secret,
+) -> CredentialFile {
     CredentialFile::of_member(token.cluster, std::slice::from_ref(&token.addr), authorities, certificate, key)
 }
 
@@ -206,24 +214,24 @@ fn write(path: &Path, file: &CredentialFile) -> Result<(), String> {
 }
 
 /// What a credential file contains before a host joins.
-enum Found {
+enum SavedCredential {
     Nothing,
     /// The key of an earlier attempt.
     Key(Secret),
     Member(Principal),
 }
 
-fn read(path: &Path, token: &Token) -> Result<Found, String> {
+fn read(path: &Path, token: &Token) -> Result<SavedCredential, String> {
     let text = match std::fs::read_to_string(path) {
         Ok(text) => text,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Found::Nothing),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(SavedCredential::Nothing),
         Err(error) => return Err(format!("read: {error}")),
     };
     let file = CredentialFile::parse(&text)?;
     let is_same = file.cluster == token.cluster.to_string();
     match file.begun_key() {
-        Some(key) if is_same => return Ok(Found::Key(key)),
-        Some(_) => return Ok(Found::Nothing),
+        Some(key) if is_same => return Ok(SavedCredential::Key(key)),
+        Some(_) => return Ok(SavedCredential::Nothing),
         None => {}
     }
     if !is_same {
@@ -231,7 +239,7 @@ fn read(path: &Path, token: &Token) -> Result<Found, String> {
     }
     let credential = Credential::of(&file)?;
     let who = credential.and_then(|credential| credential.principal());
-    who.map(Found::Member).ok_or_else(|| "is of an open cluster, which needs no token".into())
+    who.map(SavedCredential::Member).ok_or_else(|| "is of an open cluster, which needs no token".into())
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Searches for the leader: asks all masters, and those that they name, until one of them answers the request.
 
-use super::{AnyReply, Attempt, DIAL_LIMIT, Masters, Request};
+use super::{AnyReply, Attempt, DIAL_TIMEOUT, Masters, Request};
 use crate::{Conn, NetError, Patience, Progress};
 use common::{Code, Refusal};
 use futures::FutureExt;
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 /// A master that does not lead refuses at once. One that has not refused after this time is assumed to be the
 /// leader.
-const REFUSES_WITHIN: Duration = Duration::from_millis(100);
+const ASSUME_LEADER_AFTER: Duration = Duration::from_millis(100);
 /// During a search, each further master is asked this much later than the one before it.
 const STAGGER: Duration = Duration::from_millis(20);
 /// Initial and maximum backoff between requests to the same master during a search. Jitter shortens each
@@ -18,7 +18,7 @@ const STAGGER: Duration = Duration::from_millis(20);
 const BACKOFF_MIN: Duration = Duration::from_millis(5);
 const BACKOFF_MAX: Duration = Duration::from_millis(80);
 /// If none of the present masters answers for this time, those in the caller's configuration are asked, too.
-pub(super) const ABSENT_AFTER: Duration = DIAL_LIMIT;
+pub(super) const TRY_CONFIGURED_AFTER: Duration = DIAL_TIMEOUT;
 
 /// Why a search stops polling a master.
 enum Abort {
@@ -31,11 +31,11 @@ enum Abort {
 }
 
 /// Result of asking one master.
-enum Visited {
+enum ProbeResult {
     Answered(Conn, Box<dyn AnyReply>),
     /// The master does not lead or did not answer. Contains the connection to it, if there is one, and the
     /// leader that it named.
-    Again {
+    Retry {
         conn: Option<Conn>,
         leader: Option<String>,
     },
@@ -45,25 +45,25 @@ enum Visited {
 struct Search<'a> {
     request: &'a Request<'a>,
     /// Maximum time to wait for the answer of one master.
-    most: Duration,
+    call_timeout: Duration,
     /// A leader that has already been asked and is silent.
-    silent: Option<&'a str>,
+    silent_leader: Option<&'a str>,
     /// Masters that are being asked at the moment.
-    visited: Mutex<Vec<String>>,
+    probing: Mutex<Vec<String>>,
     /// When a known master last answered.
-    heard: Progress,
+    last_reply: Progress,
     /// The result of the last attempt.
-    last: Mutex<String>,
+    last_error: Mutex<String>,
     /// The last permanent refusal, while other masters are still being polled.
     refused: Mutex<Option<String>>,
 }
 
 impl Masters {
-    /// Asks all masters except for `silent` until one of them leads and answers, beginning with `first`. One
+    /// Asks all masters except for `silent_leader` until one of them leads and answers, beginning with `first`. One
     /// task searches at a time, and the others use its result.
     pub(super) async fn search(
         &self,
-        silent: Option<&Conn>,
+        silent_leader: Option<&Conn>,
         first: Option<&str>,
         request: &Request<'_>,
         patience: Patience,
@@ -71,33 +71,35 @@ impl Masters {
     ) -> Attempt {
         let mut found = self.leader.subscribe();
         let other = |leader: &Option<Conn>| {
-            leader.as_ref().is_some_and(|now| self.is_usable(now) && silent.is_none_or(|old| !now.is(old)))
+            leader
+                .as_ref()
+                .is_some_and(|now| self.is_usable(now) && silent_leader.is_none_or(|old| !now.is(old)))
         };
         let search = Search {
             request,
-            most: patience.most,
-            silent: silent.map(Conn::addr),
-            visited: Mutex::default(),
-            heard: Progress::default(),
-            last: Mutex::new("no master was reached".into()),
+            call_timeout: patience.most,
+            silent_leader: silent_leader.map(Conn::addr),
+            probing: Mutex::default(),
+            last_reply: Progress::default(),
+            last_error: Mutex::new("no master was reached".into()),
             refused: Mutex::default(),
         };
         let find_leader = async {
             let _turn = tokio::select! {
                 biased;
-                _ = found.wait_for(other) => return Attempt::Again("another leads".into()),
+                _ = found.wait_for(other) => return Attempt::Retry("another leads".into()),
                 turn = self.search.lock() => turn,
             };
-            let mut addrs = self.addrs.for_search(first);
-            search.heard.record();
-            addrs.retain(|addr| Some(addr.as_str()) != search.silent);
+            let mut addrs = self.addrs.search_order(first);
+            search.last_reply.record();
+            addrs.retain(|addr| Some(addr.as_str()) != search.silent_leader);
             let mut asked: FuturesUnordered<_> =
                 (0..).zip(&addrs).map(|(n, addr)| self.poll_master(&search, addr, STAGGER * n)).collect();
             let mut refused = None;
             while let Some(found) = asked.next().await {
                 match found {
                     Ok((conn, answer)) => {
-                        let learning = self.learn_members(&conn, true);
+                        let learning = self.refresh_members(&conn, true);
                         if let Some(learning) = learning.filter(|_| !self.addrs.has_several()) {
                             // Wait for the member list: if the only known master died first, its successor
                             // could not be found.
@@ -115,7 +117,7 @@ impl Masters {
             }
             match refused {
                 // The silent leader may still answer.
-                Some(refusal) if silent.is_none() => Attempt::Refused(refusal),
+                Some(refusal) if silent_leader.is_none() => Attempt::Refused(refusal),
                 // No other address is known.
                 _ => std::future::pending().await,
             }
@@ -125,7 +127,9 @@ impl Masters {
             Err(_) => {
                 // A refusal is a more useful error than a connection failure.
                 let refused = search.refused.lock().expect("never poisoned").take();
-                Attempt::Again(refused.unwrap_or_else(|| search.last.lock().expect("never poisoned").clone()))
+                Attempt::Retry(
+                    refused.unwrap_or_else(|| search.last_error.lock().expect("never poisoned").clone()),
+                )
             }
         }
     }
@@ -144,23 +148,23 @@ impl Masters {
         loop {
             // A master that was removed, and starts from an old copy of its data, may believe that it leads.
             while !self.addrs.is_known(addr)
-                && search.heard.quiet() < self.round_trip().for_reply(ABSENT_AFTER)
+                && search.last_reply.quiet() < self.round_trip().for_reply(TRY_CONFIGURED_AFTER)
             {
                 tokio::time::sleep(BACKOFF_MAX).await;
             }
-            let hint = match self.visit(search, addr, kept.take()).await? {
-                Visited::Answered(conn, answer) => return Ok((conn, answer)),
-                Visited::Again { conn, leader } => {
+            let hint = match self.probe(search, addr, kept.take()).await? {
+                ProbeResult::Answered(conn, answer) => return Ok((conn, answer)),
+                ProbeResult::Retry { conn, leader } => {
                     kept = conn;
-                    leader.filter(|leader| leader != addr && Some(leader.as_str()) != search.silent)
+                    leader.filter(|leader| leader != addr && Some(leader.as_str()) != search.silent_leader)
                 }
             };
             if let Some(hint) = hint {
-                self.addrs.remember(&hint);
+                self.addrs.add_leader_hint(&hint);
                 // The named address may belong to another cluster by now. That is no reason to give up the
                 // master that named it.
-                match self.visit(search, &hint, None).await {
-                    Ok(Visited::Answered(conn, answer)) => return Ok((conn, answer)),
+                match self.probe(search, &hint, None).await {
+                    Ok(ProbeResult::Answered(conn, answer)) => return Ok((conn, answer)),
                     Err(Abort::Refused(refusal)) if refusal.code == Code::BadBody => {
                         return Err(Abort::Unsupported(refusal));
                     }
@@ -174,29 +178,29 @@ impl Masters {
 
     /// Asks one master once, unless another part of this search is asking it already. It uses the connection
     /// `kept` if there is one.
-    async fn visit(&self, search: &Search<'_>, addr: &str, kept: Option<Conn>) -> Result<Visited, Abort> {
+    async fn probe(&self, search: &Search<'_>, addr: &str, kept: Option<Conn>) -> Result<ProbeResult, Abort> {
         {
-            let mut visited = search.visited.lock().expect("never poisoned");
-            if visited.iter().any(|other| other == addr) {
-                return Ok(Visited::Again { conn: kept, leader: None });
+            let mut probing = search.probing.lock().expect("never poisoned");
+            if probing.iter().any(|other| other == addr) {
+                return Ok(ProbeResult::Retry { conn: kept, leader: None });
             }
-            visited.push(addr.into());
+            probing.push(addr.into());
         }
-        let answer = match self.reach(addr, kept).await {
+        let answer = match self.reuse_or_dial(addr, kept).await {
             Ok(_) if !(search.request.may_send)() => return Err(Abort::Cancelled),
             Ok(conn) => self.call(search, conn).await,
             Err(e) => Err(e),
         };
-        let (said, again) = match answer {
+        let (error, retry) = match answer {
             Ok((conn, answer)) => match answer.not_leader() {
-                None => return Ok(Visited::Answered(conn, answer)),
+                None => return Ok(ProbeResult::Answered(conn, answer)),
                 Some((refusal, leader)) => {
                     self.forget_leader(&conn);
                     if self.addrs.is_known(addr) {
-                        search.heard.record();
+                        search.last_reply.record();
                     }
                     let leader = leader.map(str::to_owned);
-                    (format!("{addr}: {refusal}"), Visited::Again { conn: Some(conn), leader })
+                    (format!("{addr}: {refusal}"), ProbeResult::Retry { conn: Some(conn), leader })
                 }
             },
             Err(NetError::Refused { refusal, addr })
@@ -212,18 +216,18 @@ impl Masters {
                 *search.refused.lock().expect("never poisoned") = Some(format!("{addr} refuses: {refusal}"));
                 // Allow another visit if a leader hint names this master: it may only be replacing its
                 // certificate.
-                search.visited.lock().expect("never poisoned").retain(|other| *other != addr);
+                search.probing.lock().expect("never poisoned").retain(|other| *other != addr);
                 return Err(Abort::Refused(refusal));
             }
-            Err(e) => (e.to_string(), Visited::Again { conn: None, leader: None }),
+            Err(e) => (e.to_string(), ProbeResult::Retry { conn: None, leader: None }),
         };
-        *search.last.lock().expect("never poisoned") = said;
-        search.visited.lock().expect("never poisoned").retain(|other| other != addr);
-        Ok(again)
+        *search.last_error.lock().expect("never poisoned") = error;
+        search.probing.lock().expect("never poisoned").retain(|other| other != addr);
+        Ok(retry)
     }
 
     /// Reuses the connection `kept` if possible, or else connects to the master.
-    async fn reach(&self, addr: &str, kept: Option<Conn>) -> Result<Conn, NetError> {
+    async fn reuse_or_dial(&self, addr: &str, kept: Option<Conn>) -> Result<Conn, NetError> {
         let conn = match kept.filter(|conn| self.is_usable(conn)) {
             Some(conn) => conn,
             None => self.dial(addr).await?,
@@ -247,20 +251,20 @@ impl Masters {
     /// Asks one master. If it does not refuse at once, it is assumed to be the leader in the meantime.
     async fn call(&self, search: &Search<'_>, conn: Conn) -> Result<(Conn, Box<dyn AnyReply>), NetError> {
         let mut call = conn
-            .call_encoded(&search.request.message, 0, vec![], search.most)
+            .call_encoded(&search.request.message, 0, vec![], search.call_timeout)
             .map(|frame| search.request.parse_reply(&conn, &frame?));
-        let answer = match tokio::time::timeout(conn.round_trip().for_reply(REFUSES_WITHIN), &mut call).await
-        {
-            Ok(answer) => answer,
-            Err(_) => {
-                self.leader.send_replace(Some(conn.clone()));
-                let answer = (&mut call).await;
-                if answer.is_err() {
-                    self.forget_leader(&conn);
+        let answer =
+            match tokio::time::timeout(conn.round_trip().for_reply(ASSUME_LEADER_AFTER), &mut call).await {
+                Ok(answer) => answer,
+                Err(_) => {
+                    self.leader.send_replace(Some(conn.clone()));
+                    let answer = (&mut call).await;
+                    if answer.is_err() {
+                        self.forget_leader(&conn);
+                    }
+                    answer
                 }
-                answer
-            }
-        };
+            };
         drop(call);
         Ok((conn, answer?))
     }

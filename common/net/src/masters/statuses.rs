@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// Time limit for one answer of a master.
-const LIMIT: Duration = Duration::from_millis(500);
+const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 /// A master is asked again for this time before it counts as silent. While it replaces its certificate, callers and the
 /// master may refuse each other.
 const SILENT_AFTER: Duration = Duration::from_secs(1);
 /// Pause between two attempts to get a master's status.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 impl Masters {
     /// The state of one master; `None` if it does not answer.
@@ -23,18 +23,18 @@ impl Masters {
             loop {
                 let answer = self.ask_status(addr).await;
                 if answer.is_some()
-                    || began.elapsed() + PAUSE >= self.distances().to(addr).for_reply(SILENT_AFTER)
+                    || began.elapsed() + RETRY_DELAY >= self.distances().to(addr).for_reply(SILENT_AFTER)
                 {
                     return answer;
                 }
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         })
     }
 
     /// Asks once, on a new connection.
     async fn ask_status(&self, addr: &str) -> Option<Status> {
-        self.dial(addr).await.ok()?.status(LIMIT).await
+        self.dial(addr).await.ok()?.status(STATUS_TIMEOUT).await
     }
 
     /// The states of all masters that answer, by id: those at these addresses, and those that they name.

@@ -1,6 +1,6 @@
 //! Tests of the search for the leader, with masters that only say who leads.
 
-use super::search::ABSENT_AFTER;
+use super::search::TRY_CONFIGURED_AFTER;
 use super::*;
 use crate::masters::statuses::tests::status;
 use crate::serve;
@@ -129,7 +129,8 @@ async fn a_leader_that_refuses_callers_for_a_moment_is_found() {
 }
 
 async fn ask(masters: &Masters) -> Result<MasterReply, Unanswered> {
-    let asked = masters.ask_patiently(&MasterRequest::Stores, ALWAYS, PATIENCE, Instant::now() + LIMIT * 2);
+    let asked =
+        masters.ask_with_timeouts(&MasterRequest::Stores, ALWAYS, PATIENCE, Instant::now() + LIMIT * 2);
     tokio::time::timeout(LIMIT, asked).await.expect("in time")
 }
 
@@ -177,7 +178,7 @@ async fn masters_that_have_replaced_all_others_are_found_when_the_leader_dies() 
     let members = [&old.addrs[0], &new.addrs[0], &new.addrs[1]].map(|addr| (0, addr.clone(), true));
     *old.members.lock().expect("never poisoned") = members.to_vec();
     // A minute passes.
-    *masters.members_asked.lock().expect("never poisoned") = None;
+    *masters.members_refreshed_at.lock().expect("never poisoned") = None;
     ask(&masters).await.expect("it leads");
     masters.members().wait_for(|members| !members.is_empty()).await.expect("it exists");
     old.silent.store(0, Ordering::SeqCst);
@@ -206,7 +207,7 @@ async fn a_removed_master_is_asked_only_while_no_present_one_answers() {
     let answer = loop {
         let began = Instant::now();
         let answer = tokio::time::timeout(Duration::from_millis(10), &mut asks).await;
-        has_paused |= began.elapsed() > ABSENT_AFTER / 4;
+        has_paused |= began.elapsed() > TRY_CONFIGURED_AFTER / 4;
         if let Ok(answer) = answer {
             break answer;
         }
@@ -240,7 +241,7 @@ async fn a_request_that_only_the_leader_does_not_know_is_refused() {
     let group = group(0, usize::MAX).await;
     let masters = Masters::new(Caller::Client, group.addrs.clone(), CLUSTER);
     let answer: Result<MasterReply, _> =
-        masters.ask_patiently(&MasterRequest::Stops, ALWAYS, PATIENCE, Instant::now() + LIMIT).await;
+        masters.ask_with_timeouts(&MasterRequest::Stops, ALWAYS, PATIENCE, Instant::now() + LIMIT).await;
     assert!(matches!(&answer, Err(Unanswered::Refused(r)) if r.code == Code::BadBody), "{answer:?}");
 }
 
@@ -250,7 +251,7 @@ async fn a_request_that_the_masters_do_not_know_is_refused_at_once_and_the_leade
     let masters = Masters::new(Caller::Client, group.addrs.clone(), CLUSTER);
     let figures = MasterRequest::Figures { after_ms: 0, limit: 2 };
     let ask_figures = async || {
-        let answer = masters.ask_patiently(&figures, ALWAYS, PATIENCE, Instant::now() + LIMIT * 2);
+        let answer = masters.ask_with_timeouts(&figures, ALWAYS, PATIENCE, Instant::now() + LIMIT * 2);
         let answer: Result<MasterReply, _> = tokio::time::timeout(LIMIT, answer).await.expect("in time");
         assert!(matches!(&answer, Err(Unanswered::Refused(r)) if r.code == Code::BadBody), "{answer:?}");
     };
@@ -293,7 +294,8 @@ async fn a_request_that_nobody_answers_ends_at_its_deadline() {
     let masters = Masters::new(Caller::Client, group.addrs[..2].to_vec(), CLUSTER);
     group.silent.store(2, Ordering::SeqCst);
     let deadline = Instant::now() + Duration::from_millis(300);
-    let asked = masters.ask_patiently::<_, MasterReply>(&MasterRequest::Stores, ALWAYS, PATIENCE, deadline);
+    let asked =
+        masters.ask_with_timeouts::<_, MasterReply>(&MasterRequest::Stores, ALWAYS, PATIENCE, deadline);
     let asked = tokio::time::timeout(LIMIT, asked).await.expect("in time");
     assert!(matches!(asked, Err(Unanswered::Late { .. })), "{asked:?}");
 }
@@ -313,7 +315,7 @@ async fn a_request_that_may_not_be_sent_again_is_given_up_at_once() {
         // One attempt for each master that can be asked.
         let may_send = || attempts.fetch_add(1, Ordering::SeqCst) < 3;
         let patience = Patience { most: Duration::from_millis(200), ..PATIENCE };
-        let asks = masters.ask_patiently::<_, MasterReply>(
+        let asks = masters.ask_with_timeouts::<_, MasterReply>(
             &MasterRequest::Stores,
             &may_send,
             patience,

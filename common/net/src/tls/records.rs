@@ -11,7 +11,7 @@ const HEAD_BYTES: usize = 5;
 /// Size of the AES-GCM authentication tag.
 const TAG_BYTES: usize = 16;
 /// Number of bytes that a record has in addition to its data. One of them is the type of its content.
-pub(crate) const RECORD_EXTRA: usize = HEAD_BYTES + 1 + TAG_BYTES;
+pub(crate) const RECORD_OVERHEAD_BYTES: usize = HEAD_BYTES + 1 + TAG_BYTES;
 /// The standard allows this many bytes after the head.
 const SEALED_BYTES_MAX: usize = RECORD_BYTES + 256;
 
@@ -75,7 +75,7 @@ pub(crate) struct Records {
     /// With one key, more records than this would be unsafe.
     records_max: u64,
     /// Whether the other side has asked for a new key.
-    is_asked: bool,
+    key_update_requested: bool,
 }
 
 impl Records {
@@ -94,7 +94,7 @@ impl Records {
                     if sends { rustls.update_tx_secret() } else { rustls.update_rx_secret() }?;
                 Key::new(records, secrets)
             }),
-            is_asked: false,
+            key_update_requested: false,
         })
     }
 
@@ -102,7 +102,7 @@ impl Records {
     pub fn seal(&mut self, data: &[u8], out: &mut [u8]) -> Result<usize, TlsError> {
         let records = data.len().div_ceil(RECORD_BYTES) as u64;
         let is_used_up = self.sending.records > 0 && self.sending.records + records >= self.records_max;
-        let update: &[u8] = if is_used_up || self.is_asked { &KEY_UPDATE } else { &[] };
+        let update: &[u8] = if is_used_up || self.key_update_requested { &KEY_UPDATE } else { &[] };
         let needed = sealed_len(update.len()) + sealed_len(data.len());
         if out.len() < needed {
             return Err(TlsError::Needs(needed));
@@ -111,7 +111,7 @@ impl Records {
         if !update.is_empty() {
             at = self.sending.seal(HANDSHAKE, update, out);
             self.sending = (self.next_key)(true).map_err(|error| TlsError::Broken(error.to_string()))?;
-            self.is_asked = false;
+            self.key_update_requested = false;
         }
         for part in data.chunks(RECORD_BYTES) {
             at += self.sending.seal(DATA, part, &mut out[at..]);
@@ -139,7 +139,7 @@ impl Records {
             (DATA, data) if data.len() <= RECORD_BYTES => data,
             (ALERT, [_, why]) => return Err(Error::AlertReceived((*why).into())),
             (HANDSHAKE, [update @ .., asks @ (0 | 1)]) if *update == KEY_UPDATE[..4] => {
-                self.is_asked |= *asks == 1;
+                self.key_update_requested |= *asks == 1;
                 self.receiving = (self.next_key)(false)?;
                 &[]
             }

@@ -21,7 +21,7 @@ thread_local! {
 }
 
 /// An error of a connection. `PermissionDenied` means that one side has refused the other's certificate.
-fn broken(error: TlsError) -> io::Error {
+fn to_io_error(error: TlsError) -> io::Error {
     match error {
         TlsError::Refused(why) => io::Error::new(io::ErrorKind::PermissionDenied, why),
         TlsError::Broken(why) => io::Error::new(io::ErrorKind::InvalidData, why),
@@ -36,18 +36,18 @@ pub(crate) struct Incoming {
     /// records.
     partial: Vec<u8>,
     /// Whether there may be data that can be read without the socket.
-    more: bool,
+    may_have_buffered: bool,
 }
 
 impl Incoming {
     /// `received` holds any bytes that arrived after the handshake.
     pub fn new(tls: SharedTls, received: Vec<u8>) -> Incoming {
-        Incoming { tls, partial: received, more: true }
+        Incoming { tls, partial: received, may_have_buffered: true }
     }
 
     /// Whether everything that has arrived was read.
     pub fn is_empty(&self) -> bool {
-        self.partial.is_empty() && !self.more
+        self.partial.is_empty() && !self.may_have_buffered
     }
 
     /// Reads from `socket` until there is data.
@@ -61,11 +61,11 @@ impl Incoming {
             let mut filled = self.partial.len();
             records[..filled].copy_from_slice(&self.partial);
             let done = loop {
-                if self.more {
+                if self.may_have_buffered {
                     let room = buf.initialize_unfilled();
                     let mut tls = self.tls.lock().expect("never poisoned");
-                    let opened = tls.open(&mut records[..filled], room).map_err(broken)?;
-                    self.more = opened.given == room.len();
+                    let opened = tls.open(&mut records[..filled], room).map_err(to_io_error)?;
+                    self.may_have_buffered = opened.given == room.len();
                     records.copy_within(opened.taken..filled, 0);
                     filled -= opened.taken;
                     if opened.given > 0 {
@@ -77,7 +77,7 @@ impl Incoming {
                 match socket.as_mut().poll_read(cx, &mut arrived) {
                     Poll::Ready(Ok(())) if !arrived.filled().is_empty() => {
                         filled += arrived.filled().len();
-                        self.more = true;
+                        self.may_have_buffered = true;
                     }
                     // End of stream, an error, or no data yet.
                     done => break done,
@@ -93,19 +93,19 @@ impl Incoming {
 /// not accept are buffered here.
 pub(crate) struct Outgoing {
     tls: SharedTls,
-    waiting: Vec<u8>,
-    /// Number of bytes of `waiting` that were sent.
+    unsent: Vec<u8>,
+    /// Number of bytes of `unsent` that were sent.
     sent: usize,
 }
 
 impl Outgoing {
     pub fn new(tls: SharedTls) -> Outgoing {
-        Outgoing { tls, waiting: vec![], sent: 0 }
+        Outgoing { tls, unsent: vec![], sent: 0 }
     }
 
     /// Whether encrypted data waits for space in the socket.
-    pub fn is_behind(&self) -> bool {
-        !self.waiting.is_empty()
+    pub fn has_unsent(&self) -> bool {
+        !self.unsent.is_empty()
     }
 
     /// Sends the buffered records, then encrypts and sends `parts`. Returns the number of bytes encrypted,
@@ -115,10 +115,10 @@ impl Outgoing {
         parts: &[IoSlice],
         send: impl Fn(&[u8]) -> io::Result<usize>,
     ) -> io::Result<usize> {
-        while self.is_behind() {
-            self.sent += send(&self.waiting[self.sent..])?;
-            if self.sent == self.waiting.len() {
-                (self.waiting, self.sent) = (vec![], 0);
+        while self.has_unsent() {
+            self.sent += send(&self.unsent[self.sent..])?;
+            if self.sent == self.unsent.len() {
+                (self.unsent, self.sent) = (vec![], 0);
             }
         }
         BUFFER.with_borrow_mut(|records| {
@@ -133,7 +133,7 @@ impl Outgoing {
                 // The next call returns the error, if there is one.
                 let taken = send(&records[..sealed]).unwrap_or(0);
                 if taken < sealed {
-                    self.waiting = records[taken..sealed].to_vec();
+                    self.unsent = records[taken..sealed].to_vec();
                     break;
                 }
                 sealed = 0;
@@ -149,7 +149,7 @@ impl Outgoing {
             match tls.seal(piece, &mut records[at..]) {
                 // A key update needs extra space.
                 Err(TlsError::Needs(bytes)) => records.resize(at + bytes, 0),
-                done => return done.map_err(broken),
+                done => return done.map_err(to_io_error),
             }
         }
     }

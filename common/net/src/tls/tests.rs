@@ -101,7 +101,17 @@ fn any_cut_of_the_ciphertext_gives_the_same_data() {
     let caller = member(&authority, Principal::Server(ServerId(2)));
     let (mut caller, mut server) = connect(&caller, Expected::Server(ServerId(1)), &server).unwrap();
     let plain: Vec<u8> = (0..2 * RECORD_BYTES + 5).map(|i| (i * 7 / 3) as u8).collect();
-    for cut in [1, 4, 5, 6, 21, 4096, RECORD_BYTES + RECORD_EXTRA, RECORD_BYTES + RECORD_EXTRA + 1, 100_000] {
+    for cut in [
+        1,
+        4,
+        5,
+        6,
+        21,
+        4096,
+        RECORD_BYTES + RECORD_OVERHEAD_BYTES,
+        RECORD_BYTES + RECORD_OVERHEAD_BYTES + 1,
+        100_000,
+    ] {
         for size in [1, 1000, RECORD_BYTES - 1, RECORD_BYTES, 2 * RECORD_BYTES, 100_000] {
             let mut network = End {
                 tls: Tls::serving(&member(&authority, Principal::Master(1))).unwrap(),

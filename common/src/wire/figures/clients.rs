@@ -24,7 +24,7 @@ pub struct Counts {
 }
 
 impl Counts {
-    fn with(self, other: Counts, combine: fn(u64, u64) -> u64) -> Counts {
+    fn zip_with(self, other: Counts, combine: fn(u64, u64) -> u64) -> Counts {
         Counts {
             master_requests: combine(self.master_requests, other.master_requests),
             store_requests: combine(self.store_requests, other.store_requests),
@@ -34,12 +34,12 @@ impl Counts {
     }
 
     pub fn plus(self, other: Counts) -> Counts {
-        self.with(other, u64::saturating_add)
+        self.zip_with(other, u64::saturating_add)
     }
 
     /// The increase of each counter since `earlier`.
     pub fn since(self, earlier: Counts) -> Counts {
-        self.with(earlier, u64::saturating_sub)
+        self.zip_with(earlier, u64::saturating_sub)
     }
 
     /// The bytes in both directions.
