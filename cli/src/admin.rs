@@ -1,5 +1,4 @@
-//! Commands for administrators, each in a file of its own or with related ones. They start no server, and may
-//! import `files` and the folders below it.
+//! Commands for administrators. This module starts no server, and may import `files` and the layers below `files`.
 
 pub(crate) mod audit;
 pub(crate) mod backup;
@@ -34,7 +33,7 @@ use client::{Client, Policy, Quota, StopCost, StopWish};
 use common::{ChunkHandle, StoreId};
 use std::time::Duration;
 
-/// How long commands wait for the masters that only show the present state. An election takes less.
+/// Timeout for the masters in commands that only display the current state. A leader election takes less.
 const LOOK_WITHIN: Duration = Duration::from_secs(10);
 
 pub fn run(command: Admin, cluster: &Option<String>, json: bool) -> anyhow::Result<()> {

@@ -1,5 +1,5 @@
-//! The command line and its help texts, with one file for each folder of commands. This folder only parses,
-//! and imports no other.
+//! The command line and its help texts, with one file for each group of commands. This module only parses,
+//! and imports no other module of the crate.
 
 mod admin;
 mod files;
@@ -154,8 +154,8 @@ fn with_admin_command(mut error: clap::Error) -> clap::Error {
     error
 }
 
-/// A path that is not empty: an empty one is mostly a variable of a script that was never set. Commands that
-/// only show something take it for the root.
+/// Rejects an empty path, which usually comes from an unset variable in a script. Read-only commands do not
+/// use this parser, and treat an empty path as the root.
 fn nonempty_path() -> impl TypedValueParser<Value = OsString> {
     let refuse = |path: OsString| if path.is_empty() { Err("the path is empty") } else { Ok(path) };
     OsStringValueParser::new().try_map(refuse)

@@ -95,7 +95,7 @@ pub async fn run(client: Client, command: Fs, json: bool) -> anyhow::Result<()> 
     }
 }
 
-/// The directory with which a command begins that got no path.
+/// The given path, or else the client's default directory.
 fn or_begin(client: &Client, path: Option<OsString>) -> OsString {
     path.unwrap_or_else(|| OsString::from_vec(client.directory().to_vec()))
 }
@@ -210,7 +210,7 @@ async fn stat(client: &Client, typed: &OsStr, json: bool) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// Only regular files have a length and chunks.
+/// Fails unless `attr` is of a regular file, since no other kind has a length and chunks.
 pub fn regular(path: &[u8], attr: &Attr) -> anyhow::Result<()> {
     let what = match attr.kind {
         FileKind::File => return Ok(()),
@@ -242,8 +242,8 @@ async fn link(client: &Client, target: &OsStr, to: &OsStr) -> anyhow::Result<()>
     in_directory(client, &to, client.link(target, to.clone()).await).await.map(drop)
 }
 
-/// Makes a symbolic link, and missing directories above it. An existing name is refused, unless it is to be
-/// replaced: then only a directory is refused.
+/// Creates a symbolic link and any missing parent directories. With `replace`, overwrites an existing entry
+/// unless it is a directory.
 async fn symlink(client: &Client, target: &OsStr, to: &OsStr, replace: bool) -> anyhow::Result<()> {
     let to = Target::find(client, to, FollowLinks::Never).await?.of(name(&path(target)), false)?;
     if replace {
@@ -303,7 +303,7 @@ async fn append(
     lines: bool,
     json: bool,
 ) -> anyhow::Result<()> {
-    // Each line is stored when it comes: the program that writes them may never end.
+    // Append each line as it arrives, because the producer may never close its output.
     let (tell, mut records) = tokio::sync::mpsc::channel(RECORDS_AHEAD);
     let send = move |record| tell.blocking_send(record).map_err(std::io::Error::other);
     let read = tokio::task::spawn_blocking(move || match text {
@@ -321,7 +321,7 @@ async fn append(
     read.await?.context("read standard input")
 }
 
-/// Passes on each line, or all of the input as one record.
+/// Calls `send` for each line if `lines` is set, or else once for the whole input.
 fn read_records(
     mut input: impl BufRead,
     lines: bool,

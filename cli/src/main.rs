@@ -37,7 +37,7 @@ fn main() -> ExitCode {
     match begin(&args.command).and_then(|_log| run(args)) {
         Ok(()) => {
             if has_own_log {
-                // It may belong to another user, or be gone.
+                // Ignore errors: the log may belong to another user, or be gone.
                 let _ = support::background::remove_empty_log();
             }
             ExitCode::SUCCESS
@@ -66,7 +66,8 @@ fn begin(command: &Command) -> anyhow::Result<Option<Log>> {
     if matches!(command, Command::Up(_) | Command::Master(_) | Command::Chunkserver(_)) {
         return Ok(None);
     }
-    // A mount and a gateway go on when nobody reads their log any more, and a drill cleans up and writes its report.
+    // Mounts and gateways must survive a closed log pipe, and a drill must still clean up and write its
+    // report.
     if !matches!(
         command,
         Command::Mount(args::Mount { detach: false, .. }) | Command::S3(_) | Command::Drill(_)
@@ -78,7 +79,7 @@ fn begin(command: &Command) -> anyhow::Result<Option<Log>> {
         Command::S3(_) => servers::foreground::SERVER_LOG,
         _ => "off",
     };
-    // A mount in the background limits its own log. `cairn up` limits those of its servers.
+    // A background mount limits the size of its own log. `cairn up` does that for its servers.
     let is_own = matches!(command, Command::Mount(mount) if mount.in_background);
     let log = Log::start(level, if is_own { Bound::Own } else { Bound::None }).context("start the log")?;
     if matches!(command, Command::Mount(mount) if mount.worker_of.is_some()) {
@@ -102,7 +103,7 @@ fn survive_hangups(command: &Command) {
     }
 }
 
-/// What administrators see of a command in the list of clients. Arguments are left out, since they name files.
+/// The program name shown in the list of clients. Arguments are omitted, since they contain file names.
 fn program_name(command: &Command) -> &'static str {
     match command {
         Command::Up(_) => "cairn up",

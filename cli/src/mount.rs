@@ -21,18 +21,18 @@ use std::time::Duration;
 use tokio::signal::unix::SignalKind;
 use tokio::sync::oneshot;
 
-/// How long `cairn mount` waits for an answer of the masters ...
+/// How long `cairn mount` waits for the masters to reply.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(30);
-/// ... and after how long it says so.
+/// Delay before the user is told what the command is waiting for.
 const SAID_AFTER: Duration = Duration::from_secs(1);
-/// How long the background process may take to mount. It asks the masters, too.
+/// Timeout for the background process to mount, including its own wait for the masters.
 const MOUNTED_WITHIN: Duration = Duration::from_secs(40);
 
-/// Maximum of bytes in a log's name that come from the mount point's path: the last ones. File names have up
+/// A log's name uses at most this many trailing bytes of the mount point's path, since file names are limited
 /// to 255 bytes.
 const LOG_NAME_BYTES_MAX: usize = 200;
 
-/// Up to this number, entries that a mount hides are counted: a directory can have millions.
+/// Counting of the entries hidden by a mount stops here, since a directory can have millions.
 const HIDDEN_MAX: usize = 1000;
 
 /// Mounts the cluster, and serves until it is unmounted or the process is interrupted.
@@ -52,7 +52,7 @@ pub fn run(mut args: Mount, cluster: &Option<String>) -> anyhow::Result<()> {
     runtime.block_on(wait_for_masters(&find_cluster::find(cluster)?))?;
     // This ends the connections to the masters.
     runtime.shutdown_background();
-    // Only mount(8) names a source. It is silent when it succeeds.
+    // `--source` means that mount(8) is the caller, which prints nothing on success.
     let is_silent = args.in_background || args.source.is_some();
     if !is_silent && let Some(warning) = warning_of_hidden_entries(&point) {
         eprint_line(format_args!("{warning}"));
@@ -63,7 +63,8 @@ pub fn run(mut args: Mount, cluster: &Option<String>) -> anyhow::Result<()> {
     keep(point, wait, args.in_background)
 }
 
-/// Makes this process the keeper of the mount. Its workers get the same arguments.
+/// Runs this process as the keeper, which holds the FUSE connection and starts workers with the same
+/// arguments.
 fn keep(point: PathBuf, wait: Duration, in_background: bool) -> anyhow::Result<()> {
     let mut arguments: Vec<_> = std::env::args_os().collect();
     let end_of_options = arguments.iter().position(|word| word == "--").unwrap_or(arguments.len());
@@ -114,15 +115,15 @@ async fn wait_for_masters(config: &client::Config) -> anyhow::Result<()> {
     }
 }
 
-/// The first signal unmounts, but programs can continue to use the files that they have open. The second one
-/// ends that, after written data is flushed. The third one ends the process at once.
+/// Handles shutdown signals. The first unmounts lazily, so open files stay usable. The second flushes written
+/// data and stops the mount. The third exits at once.
 async fn end(
     mut signals: impl Future<Output = SignalKind> + Unpin,
     mounted: oneshot::Receiver<Mounted>,
     point: PathBuf,
 ) {
     (&mut signals).await;
-    // The shell and the kernel can both report that the terminal is closed.
+    // Do not count further SIGHUPs: the shell and the kernel can both send one when the terminal closes.
     let mut again = async || while (&mut signals).await == SignalKind::hangup() {};
     let mounted = tokio::select! {
         biased;
@@ -165,8 +166,8 @@ fn resolve(point: &Path) -> anyhow::Result<Option<PathBuf>> {
     }
 }
 
-/// The same for a new mount. If the mount point is still occupied by a mount of Cairn whose process has died, that is
-/// unmounted first.
+/// Resolves and validates the mount point of a new mount. First unmounts a dead Cairn mount that still
+/// occupies it.
 fn clean(point: &Path) -> anyhow::Result<PathBuf> {
     let point = resolve(point)?
         .with_context(|| format!("{} does not exist: create the directory first", point.display()))?;
@@ -174,7 +175,7 @@ fn clean(point: &Path) -> anyhow::Result<PathBuf> {
         Ok(_) if mount::is_mounted(&point)? => bail!("{} is already mounted", point.display()),
         Ok(meta) if meta.is_dir() => Ok(point),
         Ok(_) => bail!("{} is not a directory", point.display()),
-        // The second comes while its worker is still ending.
+        // A dead FUSE mount returns ENOTCONN, or ECONNABORTED while its worker is still exiting.
         Err(e) if matches!(e.raw_os_error(), Some(libc::ENOTCONN | libc::ECONNABORTED)) => {
             if !mount::mounts()?.iter().any(|(mounted, _)| *mounted == point) {
                 let point = point.display();
@@ -188,7 +189,7 @@ fn clean(point: &Path) -> anyhow::Result<PathBuf> {
     }
 }
 
-/// Nobody can use what a directory contains while a cluster is mounted there.
+/// A warning if the mount point is not empty, since the mount hides its entries.
 fn warning_of_hidden_entries(point: &Path) -> Option<String> {
     let entries = std::fs::read_dir(point).ok()?.flatten();
     let names: Vec<_> = entries.take(HIDDEN_MAX + 1).map(|entry| entry.file_name()).collect();
@@ -223,14 +224,14 @@ fn log_path(point: &Path, user: u32) -> PathBuf {
     match user {
         0 if lasting.is_dir() && !point.starts_with(&temporary) => lasting.join(log_name(point)),
         0 => temporary.join(log_name(point)),
-        // Nobody can replace another user's file there.
+        // Include the uid, since users cannot replace each other's files in the temporary directory.
         user => temporary.join(log_name(point)).with_extension(format!("{user}.log")),
     }
 }
 
 /// The name of a mount's log. It is the same for each mount at this place, so that logs do not accumulate.
 fn log_name(point: &Path) -> String {
-    // `/a/b` and `/a-b` have logs of their own.
+    // Escape `-`, so that `/a/b` and `/a-b` get different logs.
     let point = point.to_string_lossy().replace('%', "%25").replace('-', "%2D").replace('/', "-");
     let start = point.ceil_char_boundary(point.len().saturating_sub(LOG_NAME_BYTES_MAX));
     format!("cairn-mount{}.log", &point[start..])

@@ -1,5 +1,5 @@
-//! What all commands need: the cluster and a client for it, paths, output and the log. This folder knows no
-//! command and no option, and imports no other.
+//! Helpers shared by all commands: finding the cluster, connecting, paths, output and logging. This module
+//! knows no command or option, and imports no other module of the crate.
 
 pub(crate) mod background;
 pub(crate) mod connect;

@@ -31,13 +31,13 @@ use translator::Translator;
 /// `FUSE_SUPER_MAGIC` of statfs(2).
 const FUSE_MAGIC: rustix::fs::FsWord = 0x6573_5546;
 
-/// Where this process works.
+/// Whether the working directory is inside a Cairn mount.
 enum WorkingDirectory {
-    /// In no mount of a cluster.
+    /// Not inside a Cairn mount.
     Outside,
     /// In a mount, at this local path.
     Inside(PathBuf),
-    /// In a mount, but it has no path any more: it was deleted, or unmounted with `umount -l`.
+    /// In a mount, but the directory has no path any more: it was deleted, or unmounted with `umount -l`.
     Gone,
 }
 
@@ -73,7 +73,7 @@ impl WorkingDirectory {
         Ok(dir)
     }
 
-    /// Whether a path that is not absolute begins here, in a mount.
+    /// Whether `typed` is a path relative to a working directory inside a mount.
     fn is_start_of(&self, typed: &OsStr) -> bool {
         let first = typed.as_bytes().split(|b| *b == b'/').next().unwrap_or_default();
         // `@f7` is an inode, unless a file here has that name.
@@ -83,7 +83,8 @@ impl WorkingDirectory {
     }
 }
 
-/// Replaces the paths of a command line. If that names no cluster, it gets the cluster of the mount.
+/// Rewrites paths through a mount as cluster paths. If the command line names no cluster, selects the mount's
+/// cluster.
 pub fn translate(args: &mut Cairn) -> anyhow::Result<()> {
     let is_client = matches!(args.command, Command::Fs(_) | Command::Snapshot { .. } | Command::Admin { .. });
     if !is_client && arguments::of(&mut args.command).is_empty() {
@@ -95,8 +96,8 @@ pub fn translate(args: &mut Cairn) -> anyhow::Result<()> {
         arguments::default_to_working_directory(&mut args.command);
     }
     if let (Command::Fs(Fs::Undelete { .. }), Some(mount)) = (&args.command, here.mount(&table)) {
-        // The masters recall delayed changes when somebody looks at their directory, but not for the trash. If the
-        // mount fails, the trash is still worth a look.
+        // Flush the mount's write-behind changes: the masters recall them when a directory is read, but not
+        // when the trash is. If the flush fails, the trash is still worth listing.
         let _ = mount.send_changes();
     }
     let mut paths = arguments::of(&mut args.command);
@@ -134,7 +135,7 @@ async fn replace(
     Ok(())
 }
 
-/// Where the names are that complete a path.
+/// Where shell completion looks up the candidates for a path.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Names {
     Cluster,

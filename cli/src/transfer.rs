@@ -27,10 +27,9 @@ use std::time::{Duration, Instant};
 /// The set-user-ID and set-group-ID bits of a mode.
 pub const SET_ID_BITS: u32 = 0o6000;
 
-/// After a copy of a file in the cluster that took this long, it is checked whether the file grew meanwhile.
+/// If a copy takes longer than this, its source is checked for concurrent growth.
 const LONG_COPY: Duration = Duration::from_millis(500);
 
-/// What the user wants of a copy.
 #[derive(Clone, Copy)]
 pub struct CopyOptions {
     /// Copy directories with their contents.
@@ -39,14 +38,14 @@ pub struct CopyOptions {
     pub update: bool,
 }
 
-/// What a directory of the cluster has already, for a command that copies only what has changed.
+/// The existing entries of a target directory in the cluster, for `--update`.
 #[derive(Default)]
 pub struct Present(HashMap<Vec<u8>, Attr>);
 
 impl Present {
     pub async fn list(client: &Client, dir: &[u8], options: CopyOptions) -> Present {
         let listed = if options.update { client.list_exact(dir).await } else { Ok(vec![]) };
-        // A directory that does not exist yet has nothing.
+        // Treat a missing directory as empty.
         let there = listed.unwrap_or_default().into_iter().filter(|entry| !entry.known.lacks_length());
         Present(there.map(|entry| (entry.name, entry.known.attr)).collect())
     }
@@ -64,7 +63,7 @@ impl Present {
     }
 }
 
-/// Lists a directory to copy it. Only a comparison needs the exact lengths, which take more requests.
+/// Lists a source directory. Only `--update` needs exact lengths, which cost more requests.
 pub async fn list_source(client: &Client, dir: &[u8], options: CopyOptions) -> client::Result<Vec<DirEntry>> {
     if options.update {
         return client.list_exact(dir).await;
@@ -72,8 +71,8 @@ pub async fn list_source(client: &Client, dir: &[u8], options: CopyOptions) -> c
     Ok(client.list(dir).await?.into_iter().map(DirEntry::from).collect())
 }
 
-/// Fails if a file in the cluster has another length than was copied. Others may write to a file whose last chunk is
-/// open; a copy that took no time is as the file was a moment ago.
+/// Fails if the source's length changed during the copy, which is possible while its last chunk is open.
+/// Short copies are not checked, since they reflect a very recent state.
 pub async fn refuse_grown(client: &Client, attr: &Attr, copied: u64, began: Instant) -> anyhow::Result<()> {
     if attr.open.is_some()
         && began.elapsed() > LONG_COPY
@@ -89,15 +88,15 @@ pub async fn make_directory(client: &Client, path: &[u8], mode: u32) -> client::
     match client.make_directory(path.to_vec(), mode, client.owner()).await {
         Ok(_) => Ok(true),
         Err(error) => {
-            // It exists, or there is no directory above it.
+            // The directory already exists, or its parent is missing.
             client.mkdir(path, true, mode).await?;
             Ok(error.code() == Some(Code::NotFound))
         }
     }
 }
 
-/// Carries out a copy until a signal ends the process. Dropping it removes incomplete files, except those that are being
-/// overwritten.
+/// Runs a copy until it finishes or a signal arrives. Cancellation removes incomplete temporary files, but
+/// lets in-place overwrites finish.
 pub async fn until_interrupted<T>(copy: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     let asked = ops::shutdown::shutdown_signal()?;
     tokio::select! {
@@ -170,7 +169,7 @@ impl TransferProgress {
         Ok(())
     }
 
-    /// Prints a summary. With `to_stderr`, standard output contains data of files.
+    /// Prints a summary. `to_stderr` is set when standard output carries file data.
     pub fn done(self, json: bool, to_stderr: bool) -> anyhow::Result<()> {
         self.bar.finish_and_clear();
         let secs = self.began.elapsed().as_secs_f64();
@@ -193,7 +192,7 @@ pub fn count_files(files: u64, skipped: u64) -> String {
     if skipped == 0 { files } else { format!("{files} (and {skipped} unchanged)") }
 }
 
-/// The mode of a copy. If it belongs to another user, it must not let programs run with that user's rights.
+/// The mode of a copy. Clears the set-user-ID and set-group-ID bits if the copy has another owner.
 pub fn copied_mode(mode: u32, same_owner: bool) -> u32 {
     if same_owner { mode & 0o7777 } else { mode & 0o7777 & !SET_ID_BITS }
 }

@@ -31,7 +31,6 @@ const CHUNKS_UNDER_WAY: usize = 4;
 const TRIES: u32 = 6;
 const TRY_AGAIN: Duration = Duration::from_millis(100);
 
-/// Options of an audit.
 pub struct Options {
     /// Files before this path are skipped.
     pub from: Option<Vec<u8>>,
@@ -41,11 +40,9 @@ pub struct Options {
     pub repair: bool,
     /// Directory for the versions of chunks that differ.
     pub save: Option<PathBuf>,
-    /// Whether to print JSON.
     pub json: bool,
 }
 
-/// Counts for the summary.
 #[derive(Default)]
 struct AuditCounts {
     files: u64,
@@ -65,7 +62,7 @@ enum Comparison {
     WrongParity(coded::WrongParity),
     /// The chunk was deleted meanwhile.
     Gone,
-    /// It could not be compared, for this reason.
+    /// The chunk could not be compared, for this reason.
     Unread(String),
 }
 
@@ -73,10 +70,10 @@ struct Compared {
     handle: ChunkHandle,
     bytes: u64,
     is_coded: bool,
-    /// Stores whose data does not match its checksums, and the number of others.
+    /// Stores whose data does not match its checksums.
     damaged: Vec<StoreId>,
     sound: usize,
-    /// Set if the other replicas differ.
+    /// Set if the undamaged replicas differ from each other.
     difference: Option<Difference>,
 }
 
@@ -101,7 +98,7 @@ impl Difference {
     }
 }
 
-/// Where each store is: ` (host:/data)`.
+/// Host and data directory of each store, formatted as ` (host:/data)`.
 struct Places(BTreeMap<StoreId, String>);
 
 impl Places {
@@ -265,7 +262,8 @@ async fn compare(client: &Client, handle: ChunkHandle, pace: &ReadThrottle) -> C
     Comparison::Unread(why)
 }
 
-/// None if the chunk was written to meanwhile, or its replicas have changed.
+/// Compares the replicas of a chunk. Returns `None` if a concurrent write or reconfiguration invalidates the
+/// result.
 async fn compare_once(
     client: &Client,
     handle: ChunkHandle,
@@ -276,7 +274,7 @@ async fn compare_once(
         return coded::check_once(client, (code, &config), pace).await.map(Some);
     }
     let before = client.replica(&config, config.primary).await?;
-    // Each replica drops what a truncation has removed in its own time.
+    // Replicas discard truncated data asynchronously, so compare only up to the sealed length.
     let length = before.length.min(config.sealed.unwrap_or(u64::MAX));
     let mut served: BTreeMap<StoreId, Vec<u8>> = config.members.iter().map(|m| (*m, vec![])).collect();
     let mut damaged = vec![];
@@ -349,7 +347,7 @@ async fn save(client: &Client, dir: &Path, difference: &Difference) -> anyhow::R
     Ok(())
 }
 
-/// Replaces one replica that differs from the majority. This changes the chunk's epoch, so a second one has
+/// Replaces one replica that differs from the majority. This changes the chunk's epoch, so a second wrong replica has
 /// to wait for the next audit.
 async fn repair(client: &Client, difference: &Difference) -> Result<Option<StoreId>, Error> {
     let ChunkConfig { handle, epoch, .. } = difference.config;

@@ -11,13 +11,13 @@ use std::fs::File;
 use std::io::{Seek, Write};
 use std::path::Path;
 
-/// How often the copy is started again after a change of leader.
+/// Maximum number of attempts. A change of leader restarts the download.
 const TRIES: u32 = 5;
 
 pub async fn run(client: &Client, path: &Path, replace: bool, json: bool) -> anyhow::Result<()> {
     ensure!(!path.is_dir(), "{} is a directory: give the name of a file", path.display());
     ensure!(replace || path.symlink_metadata().is_err(), exists(path));
-    // Only this user can read it, since it contains the names of all files.
+    // The backup is readable only by this user, since it contains the names of all files.
     let (part, file) = Partial::file(path)?;
     // If interrupted, an incomplete file is removed.
     let (bytes, made) = until_interrupted(make(client, file, part, path, replace)).await?;

@@ -72,7 +72,8 @@ pub async fn certificates(client: &Client, command: Option<CertsCommand>, json: 
             Ok(())
         }
         Some(CertsCommand::Rotate { finish: true, force }) => {
-            // Otherwise the administrator could be the first who loses the access.
+            // Renew this client's certificate first, or finishing the rotation could lock the administrator
+            // out.
             client.renew_now().await.map_err(anyhow::Error::msg)?;
             client.finish_rotation(force).await?;
             print_as(json, &json!({"rotation": "finished"}), "old certificates are not valid any more");
@@ -85,7 +86,7 @@ pub async fn certificates(client: &Client, command: Option<CertsCommand>, json: 
 async fn directory(client: &Client, typed: &OsStr) -> anyhow::Result<(FileId, String)> {
     let (path, attr) = follow(client, typed).await?;
     ensure!(attr.kind == FileKind::Directory, "--path {}: not a directory", printable(&path));
-    // A credential file is text, and a path need not be. Its id leads to the same directory.
+    // A credential file must be UTF-8. If the path is not, the directory is named by its id.
     let id = || String::from_utf8_lossy(&inode_path(attr.file)).into_owned();
     Ok((attr.file, String::from_utf8(path).unwrap_or_else(|_| id())))
 }
@@ -135,7 +136,7 @@ async fn add(client: &Client, new: &NewClient, keeps_history: bool, json: bool) 
             if new.gateway { "run `cairn s3`" } else { "use the cluster" }
         ),
     }
-    // The client has its file, so an error does not matter here.
+    // The credential file is already written, so a failure of this query is ignored.
     let is_limited = new.read_only || keeps_history || root != FileId::ROOT;
     if is_limited && matches!(client.security().await, Ok(Security::Permissive)) {
         eprint_line(format_args!(
@@ -146,7 +147,7 @@ async fn add(client: &Client, new: &NewClient, keeps_history: bool, json: bool) 
     Ok(())
 }
 
-/// Checks the place for the file of a new client, so that no client is added without a file.
+/// Prepares the credential file before the client is added, so that no client is added without a file.
 pub fn begin_file(name: &str, extension: &str) -> anyhow::Result<(PathBuf, NewPrivateFile)> {
     let path = PathBuf::from(format!("{name}.{extension}"));
     if path.symlink_metadata().is_ok() {
@@ -196,7 +197,7 @@ async fn remove(client: &Client, who: Principal, name: &str, json: bool) -> anyh
     Ok(())
 }
 
-/// When a client's access ends, for the end of its line.
+/// Formats the expiry of a client's access as a suffix for the client list.
 pub fn ends_in(ms: Option<u64>) -> String {
     ms.map_or(String::new(), |ms| format!(", ends in {:.1} days", ms as f64 / DAY_MS as f64))
 }
@@ -210,12 +211,12 @@ impl Roots {
         Ok(Roots(client.paths_of_directories(&roots).await?))
     }
 
-    /// `None` if it is deleted, or if the masters are of an earlier build.
+    /// The path of `root`. `None` if the directory is deleted, or if the masters are too old to report paths.
     pub fn path(&self, root: FileId) -> Option<String> {
         self.0.get(&root).map(|path| printable(path))
     }
 
-    /// Its path, or else its id.
+    /// The path of `root`, or its id if the path is unknown.
     pub fn name(&self, root: FileId) -> String {
         self.path(root).unwrap_or_else(|| root.to_string())
     }
@@ -268,7 +269,7 @@ async fn show<'a>(
     Ok(())
 }
 
-/// The connected processes of a client, for the end of its line.
+/// Formats the connected processes of a client as a suffix for the client list.
 fn connections(loads: &[&ClientLoad]) -> String {
     const NAMED_MAX: usize = 3;
     let named = loads.iter().take(NAMED_MAX).map(|load| match load.process {

@@ -11,7 +11,7 @@ use common::{ChunkHandle, StoreId};
 use serde_json::json;
 use std::time::Duration;
 
-/// How long the primary of a chunk has to tell its length.
+/// Timeout for getting a chunk's length from its primary.
 const LENGTH_WITHIN: Duration = Duration::from_secs(2);
 
 fn rack(stores: &[StoreInfo], id: StoreId) -> &str {
@@ -120,7 +120,7 @@ async fn strips_for(
     (code, config): (ErasureCode, &ChunkConfig),
     offset: u64,
 ) -> anyhow::Result<Vec<(StoreId, &'static str)>> {
-    // Only the stores know where strips begin, since a truncation does not change that.
+    // Strip boundaries follow the chunk's length at encoding, which only the stores know after a truncation.
     let asked = config.members.iter().map(|store| Box::pin(client.replica(config, *store)));
     let (view, _) = futures::future::select_ok(asked).await?;
     let data = (offset / strips::strip_bytes(code, &view).max(1)) as usize;

@@ -1,4 +1,4 @@
-//! `cairn admin diag`: collects what others need to find a problem into one archive, without secrets.
+//! `cairn admin diag`: collects logs, configurations and status into a support archive, without secrets.
 
 mod clean;
 
@@ -18,7 +18,8 @@ use std::process::Stdio;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// The output of these commands is collected. The last value tells whether it can contain names of files.
+/// The commands whose output is collected: name in the archive, arguments, and whether the output can contain
+/// file names.
 const COMMANDS: [(&str, &[&str], bool); 9] = [
     ("status.json", &["--json", "admin", "status"], false),
     ("health.json", &["--json", "admin", "health"], true),
@@ -30,11 +31,11 @@ const COMMANDS: [(&str, &[&str], bool); 9] = [
     ("maintenance.json", &["--json", "admin", "maintenance"], false),
     ("doctor.txt", &["admin", "doctor"], false),
 ];
-/// Time limit for each of them.
+/// Timeout for each of `COMMANDS`.
 const COMMAND_LIMIT: Duration = Duration::from_secs(60);
-/// Only the end of a longer log is collected, in bytes.
+/// At most this many bytes are collected from the end of each log.
 const LOG_BYTES_MAX: u64 = 8 * 1024 * 1024;
-/// The logs of services.
+/// Arguments with which `journalctl` prints the logs of Cairn's services.
 const JOURNAL: [&str; 7] = [
     "--no-pager",
     "--output=short-iso",
@@ -44,7 +45,7 @@ const JOURNAL: [&str; 7] = [
     "--unit",
     "cairn-chunkserver",
 ];
-/// Time limit for the metrics of a server, and for the ids of files.
+/// Timeout for fetching a server's metrics, and for resolving paths to file ids.
 const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 /// Maximum size of a server's metrics in bytes.
 const METRICS_BYTES_MAX: u64 = 16 * 1024 * 1024;
@@ -107,7 +108,7 @@ fn servers_of_up(cluster: &Option<String>) -> Vec<PathBuf> {
     servers
 }
 
-/// The configurations on this machine.
+/// Paths of the servers' configuration files on this machine.
 fn configs(cluster: &Option<String>) -> Vec<PathBuf> {
     let of_up = servers_of_up(cluster).into_iter().map(|dir| dir.join("config.toml"));
     doctor::configs_or_usual(&[]).into_iter().chain(of_up.filter(|path| path.is_file())).collect()
@@ -135,7 +136,7 @@ async fn collect(cluster: &Option<String>, configs: &[PathBuf]) -> Vec<Part> {
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let version = format!("cairn {}\nLinux {release}", common::version());
     let mut parts = vec![Part { name: "version.txt".into(), text: version, has_names: false }];
-    // Without masters, each of them waits until its deadline.
+    // Run the commands concurrently: if the masters are down, each command waits until its deadline.
     let commands = COMMANDS.map(|(name, args, has_names)| async move {
         Part { name: name.into(), text: own_command(cluster, args).await, has_names }
     });
@@ -164,7 +165,8 @@ async fn collect(cluster: &Option<String>, configs: &[PathBuf]) -> Vec<Part> {
     parts
 }
 
-/// The output of a command of this program. A process of its own cannot keep the others from being collected.
+/// Runs a `cairn` command and returns its output. A subprocess is used so that a crash or hang does not stop
+/// the collection.
 async fn own_command(cluster: &Option<String>, args: &[&str]) -> String {
     let program = match std::env::current_exe() {
         Ok(program) => program,
@@ -206,12 +208,13 @@ fn end_of(log: &Path) -> std::io::Result<String> {
     let mut text = vec![];
     file.take(LOG_BYTES_MAX).read_to_end(&mut text)?;
     let text = String::from_utf8_lossy(&text);
-    // The beginning of a line shows what is a name.
+    // Skip the partial first line: without its beginning, file names in it could not be recognized and
+    // redacted.
     let whole = if start > 0 { text.split_once('\n').map_or("", |(_, whole)| whole) } else { &text };
     Ok(whole.to_owned())
 }
 
-/// The ids of files that are named in the output of commands. Without masters there are none.
+/// Resolves the paths in the commands' output to file ids. Empty if the masters are unreachable.
 async fn ids(cluster: &Option<String>, parts: &[Part]) -> BTreeMap<String, String> {
     let of_commands = parts.iter().filter(|part| part.has_names && part.name.ends_with(".json"));
     let paths: BTreeSet<String> = of_commands.flat_map(|part| quoted_paths(&part.text)).collect();
@@ -226,7 +229,7 @@ async fn ids(cluster: &Option<String>, parts: &[Part]) -> BTreeMap<String, Strin
             }
         }
     };
-    // Names whose ids are not found in time are removed, too.
+    // A timeout is harmless: paths without a known id are redacted, too.
     let _ = tokio::time::timeout(ANSWER_LIMIT, look).await;
     found
 }
@@ -249,7 +252,7 @@ fn write(file: &Path, top: &str, parts: &[Part]) -> anyhow::Result<()> {
         Ok(())
     });
     if packed.is_err() {
-        // The error says why; an incomplete archive is of no use.
+        // Remove the incomplete archive. The caller gets the error of `tar`.
         let _ = std::fs::remove_file(file);
     }
     packed

@@ -24,14 +24,13 @@ const WRITES: u64 = 200;
 const WRITE_BYTES: u64 = 4096;
 /// After this time, no further test write begins.
 const WRITES_LIMIT: Duration = Duration::from_secs(10);
-/// Time limit for each finding about a disk.
+/// Timeout for each check of a disk.
 const DISK_LIMIT: Duration = Duration::from_secs(20);
 /// Time limit for a connection, and for the list of stores.
 const CONNECT_LIMIT: Duration = Duration::from_secs(2);
 /// Maximum number of stores to which the network is tested.
 const STORES_MAX: usize = 64;
 
-/// The configuration of a server.
 enum Server {
     Master(master::config::Config),
     Chunkserver(chunkserver::config::Config),
@@ -139,7 +138,7 @@ async fn examine(cluster: &Option<String>, configs: &[PathBuf], tell: &mut dyn F
 
 fn read(path: &Path) -> Result<Server, String> {
     let text = std::fs::read_to_string(path).map_err(|error| format!("read {}: {error}", path.display()))?;
-    // If the text is not valid, the parser of either configuration says where.
+    // Ignore syntax errors here: `Config::read` below reports them with their position.
     let keys: toml::Table = toml::from_str(&text).unwrap_or_default();
     if keys.contains_key("listen") {
         master::config::Config::read(path).map(Server::Master)
@@ -157,7 +156,7 @@ impl Named {
                 self.masters.extend(config.initial.into_iter().map(|master| master.addr));
             }
             Server::Chunkserver(config) => {
-                // With 0, each store takes any free port.
+                // With port 0, each store takes any free port.
                 let ports = (config.port..=u16::MAX).take(config.data.len()).filter(|_| config.port != 0);
                 self.own.extend(ports.map(|port| std::net::SocketAddr::new(config.bind, port).to_string()));
                 self.stores = self.stores.max(config.data.len() as u64);
@@ -196,7 +195,7 @@ fn examine_in_time(role: Role, dir: &Path, tell: &mut dyn FnMut(Finding)) {
     }
 }
 
-/// A data directory need not exist yet. Then the file system of the directory above it is examined.
+/// Checks a data directory, or its nearest existing ancestor if it does not exist yet.
 fn examine_directory(role: Role, dir: &Path, tell: &mut dyn FnMut(Finding)) {
     let whole = std::path::absolute(dir).unwrap_or_else(|_| dir.into());
     let existing = whole.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("/"));
@@ -227,7 +226,7 @@ fn examine_directory(role: Role, dir: &Path, tell: &mut dyn FnMut(Finding)) {
     }
 }
 
-/// Overwrites a file without a name, and flushes after each write, as servers do with their logs.
+/// Times overwrites of a temporary file, with a flush after each write, as servers write their logs.
 fn measure_writes(dir: &Path) -> io::Result<WriteTimes> {
     let file = tempfile::tempfile_in(dir)?;
     file.write_all_at(&vec![0; (WRITES * WRITE_BYTES) as usize], 0)?;

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 /// Without `--since`, this many events are shown.
 const LAST: u32 = 100;
-/// How often `--follow` asks for new ones.
+/// Interval at which `--follow` polls for new events.
 const FOLLOW_EVERY: Duration = Duration::from_secs(1);
-/// New and upgraded masters agree on keeping events within this time.
+/// How long to wait for new or upgraded masters to enable the event log.
 const AGREED_WITHIN: Duration = Duration::from_secs(5);
 
 pub async fn run(client: &Client, since_ns: Option<i64>, follow: bool, json: bool) -> anyhow::Result<()> {
@@ -23,7 +23,7 @@ pub async fn run(client: &Client, since_ns: Option<i64>, follow: bool, json: boo
         true => events.iter().for_each(|event| print(&as_json(event))),
         false => lines(&events).iter().for_each(|line| println!("{line}")),
     };
-    // If the masters do not agree in time, the request is refused with the reason.
+    // Ignore a timeout: the masters then refuse the next request and give the reason.
     let _ = tokio::time::timeout(AGREED_WITHIN, client.wait_for_feature(Feature::Events, |_| {})).await;
     show(all(client, &mut query).await?);
     if !follow {
@@ -36,7 +36,7 @@ pub async fn run(client: &Client, since_ns: Option<i64>, follow: bool, json: boo
         let had_failed = std::mem::replace(&mut has_failed, found.is_err());
         match found {
             Ok(events) => show(events),
-            // An outage of the masters is when one wants to go on watching.
+            // Keep following through an outage of the masters, and report it only once.
             Err(error @ client::Error::Unknown { .. }) if !had_failed => {
                 eprint_line(format_args!("cairn: {:#}", with_remedy(error.into())))
             }
@@ -46,7 +46,7 @@ pub async fn run(client: &Client, since_ns: Option<i64>, follow: bool, json: boo
     }
 }
 
-/// All pages. After a success, the query asks for what follows them.
+/// Fetches all pages of events. On success, advances `query` past them.
 async fn all(client: &Client, query: &mut EventQuery) -> client::Result<Vec<Event>> {
     let (mut events, mut next) = (vec![], *query);
     loop {
@@ -60,7 +60,8 @@ async fn all(client: &Client, query: &mut EventQuery) -> client::Result<Vec<Even
     }
 }
 
-/// A line for each event. The end of a problem stands in the line of its beginning, if that is among them.
+/// Formats one line per event. The end of a problem is appended to the line of its beginning, if `events` has
+/// both.
 fn lines(events: &[Event]) -> Vec<String> {
     let mut lines: Vec<String> = vec![];
     let mut open = BTreeMap::<_, Vec<(usize, i64)>>::new();

@@ -120,7 +120,7 @@ fn belongs(handle: ChunkHandle, story: &ChunkReport) -> String {
     }
 }
 
-/// What is being done about the chunk, and what that waits for.
+/// Describes the pending repairs and moves of the chunk, and what blocks them.
 fn doings(story: &ChunkReport, stores: &[StoreInfo]) -> Vec<String> {
     let (mut lines, code) = (vec![], story.config.code());
     for (fork, number) in &story.forks {

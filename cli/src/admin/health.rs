@@ -8,10 +8,10 @@ use common::limits::REPLICATION_DEFAULT;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-/// A problem is marked as new for this time, in milliseconds: a restart ends by itself.
+/// A problem younger than this is marked as new, since it may be transient, as during a restart.
 const NEW_MS: u64 = 60_000;
 
-/// The problems that an administrator can accept.
+/// The warnings that `cairn admin accept-size` silences.
 const OF_SIZE: [&str; 2] = ["MASTERS_FEW", "REPLICAS_FEW"];
 
 fn line(problem: &Problem) -> String {
@@ -45,7 +45,7 @@ fn all_is_well(report: &HealthReport) -> String {
     format!("no problems: {replicas}; {} can still be stored", format_bytes(report.usable_free))
 }
 
-/// What could be better in a cluster that began with few chunkservers.
+/// Suggests a higher replication factor if the cluster now has enough chunkservers for it.
 async fn possible_replicas(client: &Client) -> Option<String> {
     let wanted = client.policy(b"/").await.ok()?.replication.unwrap_or(REPLICATION_DEFAULT);
     let stores = client.stores().await.ok()?;
@@ -57,9 +57,10 @@ async fn possible_replicas(client: &Client) -> Option<String> {
     })
 }
 
-/// Shows the problems that have lasted for this many minutes. For how long there has been no leader is not known.
+/// Shows the problems that have lasted for `lasting` minutes. A missing leader is always shown, since its
+/// duration is unknown.
 pub async fn run(config: Config, lasting: u64, json: bool) -> anyhow::Result<()> {
-    // This also has to work without a leader.
+    // `Client::new` does not wait for a leader, so the command also works without one.
     let client = Client::new(config)?;
     let mut report = client.health_report().await?;
     let has_lasted =

@@ -23,7 +23,7 @@ pub async fn list(client: &Client, json: bool) -> anyhow::Result<()> {
         }
         let range = |r: &LockRange| {
             let how = if r.exclusive { "alone" } else { "shared" };
-            // The kernel locks up to its own greatest offset, which means the same.
+            // The kernel expresses "to the end of the file" as `i64::MAX`.
             match (r.first, r.last >= i64::MAX as u64) {
                 (0, true) => format!("all, {how}"),
                 (first, true) => format!("from {first}, {how}"),
@@ -41,7 +41,7 @@ pub async fn list(client: &Client, json: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether a lock belongs to this mount. A mount's name is its host, process and directory; the first words will do.
+/// Whether a lock belongs to this mount. A mount's name is its host, process and directory; a prefix of whole words matches, too.
 fn is_of(item: &LockItem, mount: &str) -> bool {
     let rest = item.name.strip_prefix(mount).filter(|_| !mount.is_empty());
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(' ')) || item.holder.to_string() == mount

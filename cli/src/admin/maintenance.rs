@@ -7,7 +7,7 @@ use client::{Client, StopCost, StopVerdict, StopWish};
 use common::Principal;
 use serde_json::json;
 
-/// Lists the announcements, or carries a wish out for one server.
+/// Begins or ends the maintenance of a server. Without a server, lists the announced maintenance windows.
 pub async fn run(
     client: &Client,
     name: Option<ServerName>,
@@ -41,7 +41,7 @@ pub async fn run(
     }
 }
 
-/// A name such as `m2` is a master's, unless it is the host of a chunkserver.
+/// Resolves a server's name. A name such as `m2` means a master, unless a chunkserver's host has that name.
 async fn named(client: &Client, name: Option<ServerName>) -> anyhow::Result<Option<Principal>> {
     let master = match &name {
         Some(ServerName::Host(host)) => host.strip_prefix('m').and_then(|id| id.parse().ok()),

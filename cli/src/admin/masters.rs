@@ -8,10 +8,10 @@ use common::wire::access::MemberItem;
 use serde_json::json;
 use std::time::Duration;
 
-/// If a change takes longer, the user is told what it waits for.
+/// A progress message is printed if a membership change takes longer than this.
 const SOON: Duration = Duration::from_secs(1);
 
-/// Changes the group, and prints its new state.
+/// Changes the masters' Raft membership, and prints the new voters.
 pub async fn change(client: &Client, command: MasterCommand, json: bool) -> anyhow::Result<()> {
     let (change, force, done) = match command {
         MasterCommand::Add { id, addr, force } => {
@@ -72,17 +72,16 @@ async fn administrator_of(client: &Client, master: u64) -> anyhow::Result<Option
     Ok(client.members().await?.iter().any(is_client).then_some(name))
 }
 
-/// What an administrator should know of the masters, each with the remedy.
+/// Inconsistencies among the masters, each with its remedy.
 #[derive(Default)]
 pub struct Findings {
-    /// A master takes no part, so that fewer failures are survived than it seems.
+    /// Masters that do not take part in Raft, so that the cluster tolerates fewer failures than it seems to.
     pub problems: Vec<String>,
-    /// Nothing is wrong now.
+    /// Findings that do not make the cluster unhealthy.
     pub notes: Vec<String>,
 }
 
-/// Compares what the masters say of themselves and of each other. `masters` has the id and address of each,
-/// whether it votes, and what it answers.
+/// Checks each master's reported identity and version against the Raft membership in `masters`.
 pub async fn compare(client: &Client, masters: &[(u64, String, bool, Option<Status>)]) -> Findings {
     let asked = masters.iter().map(|(_, addr, _, _)| client.identity_of(addr));
     let found: Vec<Option<MasterIdentity>> = futures::future::join_all(asked).await;

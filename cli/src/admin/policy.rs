@@ -12,7 +12,7 @@ const AFTER_DEFAULT_MS: u64 = 7 * DAY_MS;
 
 /// The settings that the command line names.
 pub struct Change {
-    /// Those for new files.
+    /// The settings for new files.
     pub given: Policy,
     /// Whether cold files are coded.
     pub erasure: Option<Erasure>,
@@ -26,13 +26,13 @@ pub struct Change {
     pub existing: bool,
 }
 
-/// What holds for a directory.
+/// The effective settings of a directory.
 struct Settings {
     files: Policy,
-    /// `None` if the masters do not tell this client.
+    /// `None` if the masters are too old, or this client is no administrator.
     erasure: Option<ErasureReport>,
     cold: Option<ColdPolicy>,
-    /// The number of existing files that have just got the policy.
+    /// The number of existing files to which `--existing` has just applied the policy.
     existing_files: Option<u64>,
 }
 
@@ -49,7 +49,7 @@ pub async fn show_or_set(client: &Client, dir: &[u8], change: Change, json: bool
         false => client.policy(dir).await?,
     };
     let changed = if changes_files { "; only the settings for new files were changed" } else { "" };
-    // A code is checked against the stores of cold files, so their label comes first.
+    // Set the cold label first: the masters validate an erasure code against the stores with that label.
     let mut cold = cold_policy(client, dir).await?;
     let changed_for_code =
         if cold_label.is_some() { "; only the label for cold files was changed" } else { "" };
@@ -103,7 +103,7 @@ pub async fn show_or_set(client: &Client, dir: &[u8], change: Change, json: bool
     Ok(())
 }
 
-/// `None` also if this client is no administrator.
+/// The directory's policy for cold files. `None` if there is none, or this client is no administrator.
 async fn cold_policy(client: &Client, dir: &[u8]) -> client::Result<Option<ColdPolicy>> {
     match client.tiers(dir).await {
         Err(error) if error.code() == Some(Code::NoRight) => Ok(None),
@@ -111,7 +111,7 @@ async fn cold_policy(client: &Client, dir: &[u8]) -> client::Result<Option<ColdP
     }
 }
 
-/// The new policy of a directory. It keeps the time of the policy `before`, unless another one is named.
+/// Builds the new erasure policy. Without `after_ms`, the delay of the previous policy is kept.
 fn erasure_policy(erasure: Erasure, after_ms: Option<u64>, before: Option<ErasurePolicy>) -> ErasurePolicy {
     let before_ms = match before {
         Some(ErasurePolicy::On { after_ms, .. }) => after_ms,

@@ -12,15 +12,15 @@ use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-/// Interval between requests for the state of repairs or drains that a command waits for.
+/// Polling interval of `repair --wait` and `drain --wait`.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// After this time, and then at this interval, the user is told what the command waits for.
+/// Delay before the first progress message, and interval between later messages.
 const SAY_AFTER: Duration = Duration::from_secs(1);
 const SAY_EVERY: Duration = Duration::from_secs(10);
 /// Chunks that `repair` lists without `--all`.
 const LISTED: usize = 10;
 
-/// Tells the user from time to time what a command waits for.
+/// Prints periodic progress messages while a command polls.
 struct Waiting {
     next: Instant,
     /// The last text that was printed.
@@ -32,7 +32,7 @@ impl Waiting {
         Waiting { next: Instant::now() + SAY_AFTER, printed: String::new() }
     }
 
-    /// Waits until the next request, and tells the user what for if it is time.
+    /// Prints a progress message if one is due and has changed, then sleeps until the next poll.
     async fn go_on(&mut self, what: impl FnOnce() -> String) {
         if Instant::now() >= self.next {
             self.next = Instant::now() + SAY_EVERY;
@@ -78,7 +78,8 @@ fn cannot_be_repaired(health: &Health, servers: usize) -> Option<String> {
     })
 }
 
-/// The same if all these chunks are coded, and have more strips than there are servers.
+/// The reason why waiting does not help if all degraded chunks are coded and have more strips than there are
+/// servers.
 fn cannot_be_rebuilt(items: &[RepairItem], coded: &CodedRepairs, servers: usize) -> Option<String> {
     let lacking = items.iter().filter(|item| item.live < item.want);
     let codes = lacking.map(|item| coded.code(item.handle).filter(|code| code.strips() > servers));
@@ -98,7 +99,7 @@ fn waited_for(health: Option<&Health>, lacking: u64, copied: u64) -> u64 {
 
 pub async fn repair(client: &Client, wait: bool, all: bool, json: bool) -> anyhow::Result<()> {
     let mut waiting = Waiting::new();
-    // The fewest crowded chunks so far, and since when.
+    // The lowest count so far of chunks with too many replicas in one rack, and when it was reached.
     let mut spread = (u64::MAX, Instant::now());
     loop {
         let health = health(client).await?;
@@ -226,7 +227,7 @@ pub async fn drain(
     }
 }
 
-/// What most of these chunks wait for, if none is being copied.
+/// The most common reason why these repairs are blocked. `None` if any chunk is being copied.
 fn most_common_reason(items: &[RepairItem]) -> Option<&str> {
     let mut counts = BTreeMap::<&str, usize>::new();
     items
@@ -244,14 +245,13 @@ async fn wanted(client: &Client) -> anyhow::Result<(usize, usize)> {
     Ok((wanted.clone().min().unwrap_or(0), wanted.max().unwrap_or(0)))
 }
 
-/// Removes a store from the list.
 pub async fn forget(client: &Client, store: StoreId) -> anyhow::Result<()> {
     let done = client.forget_store(store).await;
     unless_drained(client, store, done).await
 }
 
-/// The result of a request to remove a store. The masters refuse that while the store is in service, and say that its
-/// server should be drained. If it is already, this says what comes next.
+/// Improves the error of a request to remove a store. The masters refuse while the store is in service, and
+/// advise a drain. If its server is already being drained, the error names the next step instead.
 async fn unless_drained(client: &Client, store: StoreId, done: client::Result<()>) -> anyhow::Result<()> {
     let Err(error) = done else { return Ok(()) };
     if error.code() == Some(Code::StoreInUse)
@@ -265,7 +265,7 @@ async fn unless_drained(client: &Client, store: StoreId, done: client::Result<()
     Err(error.into())
 }
 
-/// What an administrator does about a store in service whose server is being drained.
+/// Advice on removing a store that is still in service while its server is being drained.
 fn next_after_drain(store: StoreId, drain: &DrainItem) -> String {
     let server = drain.server;
     match drain.chunks + drain.copies {
@@ -333,7 +333,7 @@ pub async fn accept_loss(client: &Client, store: StoreId, yes: bool, json: bool)
     Ok(())
 }
 
-/// What a drained server still has.
+/// Describes the data that remains on a server that is being drained.
 fn left_on(drain: &DrainItem) -> String {
     let copies = plural(drain.copies, "outdated copy", "outdated copies");
     format!("{} to move, {copies} to delete", replicas::chunks(drain.chunks))
@@ -341,7 +341,7 @@ fn left_on(drain: &DrainItem) -> String {
 
 fn show_drains(items: &[client::DrainItem], stores: &[StoreInfo], json: bool) {
     for i in items {
-        // The masters assign the server's number, so its addresses are shown, too.
+        // Administrators may not know the server's id, which the masters assign, so show its addresses, too.
         let addrs = stores.iter().filter(|s| s.server == i.server).map(|s| s.addr.to_string());
         let addrs = addrs.collect::<Vec<_>>().join(", ");
         let safe = i.chunks + i.copies == 0;

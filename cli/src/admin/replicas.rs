@@ -4,7 +4,7 @@ use client::{Health, ReplicaView};
 use common::StoreId;
 use serde_json::{Value, json};
 
-/// A number of chunks.
+/// Formats a count as "1 chunk" or "N chunks".
 pub fn chunks(count: u64) -> String {
     if count == 1 { "1 chunk".into() } else { format!("{count} chunks") }
 }
@@ -14,12 +14,12 @@ pub fn chunks_have(count: u64) -> String {
     format!("{} {}", chunks(count), if count == 1 { "has" } else { "have" })
 }
 
-/// Names of stores for administrators.
+/// Formats store ids as a comma-separated list.
 pub fn names(stores: &[StoreId]) -> String {
     stores.iter().map(StoreId::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// What a store says of its replica, as JSON.
+/// The state of a replica as reported by its store, as JSON.
 pub fn view_json(store: StoreId, view: &client::Result<ReplicaView>) -> Value {
     match view {
         Ok(v) => json!({"store": store.0, "epoch": v.epoch.0, "length": v.length, "committed": v.committed.0,
@@ -28,12 +28,11 @@ pub fn view_json(store: StoreId, view: &client::Result<ReplicaView>) -> Value {
     }
 }
 
-/// The number of all chunks.
 pub fn total(health: &Health) -> u64 {
     health.replicas.iter().map(|c| c.chunks).sum()
 }
 
-/// One line for each number of live replicas that is too low, and the known reasons.
+/// Describes the under-replicated chunks, one line per count of live replicas, followed by the known causes.
 pub fn lines(health: &Health) -> Vec<String> {
     let mut lines = vec![];
     for c in health.replicas.iter().filter(|c| c.live < c.want) {
@@ -65,7 +64,7 @@ pub fn problem(health: &Health) -> Option<String> {
     (lacking > 0).then(|| format!("{lacking} of {} chunks have too few live replicas", total(health)))
 }
 
-/// The same as fields of a JSON object.
+/// Adds the replica counts of `health` to a JSON object.
 pub fn add_to(object: &mut Value, health: &Health) {
     let counts: Vec<_> =
         health.replicas.iter().map(|c| json!({"want": c.want, "live": c.live, "chunks": c.chunks})).collect();

@@ -13,7 +13,7 @@ use env_file::Pair;
 use ops::shell::word;
 use serde_json::json;
 
-/// Refuses a client without a certificate: the masters could not tell a gateway from a stranger.
+/// Fails without a client certificate, since in an open cluster the masters cannot authenticate a gateway.
 pub fn need_certificates(client: &Client) -> anyhow::Result<()> {
     ensure!(
         client.has_certificate(),
@@ -29,7 +29,8 @@ pub fn unlimited(name: String, pair: &Pair) -> NewS3Key {
     NewS3Key { name, id, secret, root: FileId::ROOT, write: true, ms: None }
 }
 
-/// Adds an S3 key for this directory, and writes its file unless it comes from one.
+/// Adds an S3 key limited to `root`. A generated key is written to a file; a key imported with `--from` is
+/// not.
 pub async fn add(client: &Client, new: &NewClient, root: FileId, json: bool) -> anyhow::Result<()> {
     let name = &new.name;
     let (pair, file) = match &new.from {

@@ -22,7 +22,7 @@ use std::time::Duration;
 const ADMINISTRATOR: &str = "admin";
 /// How often to check whether all servers have certificates.
 const LOOK_AGAIN: Duration = Duration::from_millis(200);
-/// Time limit for an answer by TLS. Before the masters have certificates, they refuse it at once.
+/// Timeout for a request over TLS. Masters that have no certificates yet refuse TLS at once.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(3);
 
 pub async fn run(command: SecurityCommand, cluster: &Option<String>, json: bool) -> anyhow::Result<()> {
@@ -32,7 +32,7 @@ pub async fn run(command: SecurityCommand, cluster: &Option<String>, json: bool)
     }
 }
 
-/// The value in JSON.
+/// The name of a security mode in JSON output.
 pub fn name(security: Security) -> &'static str {
     match security {
         Security::Open => "open",
@@ -61,7 +61,7 @@ struct Place {
 }
 
 impl Place {
-    /// With a master's configuration, or in a directory that `cairn up` made.
+    /// Finds the master from its configuration file, or else in a directory that `cairn up` made.
     fn find(cluster: &Option<String>, config: Option<&Path>) -> anyhow::Result<Place> {
         let read = |path: &Path| master::config::Config::read(path).map_err(anyhow::Error::msg);
         if let Some(config) = config {
@@ -85,7 +85,7 @@ impl Place {
         Ok(Place { master, administrator: dir.join(ADMINISTRATOR_FILE) })
     }
 
-    /// Whether the master still has to take over the authority.
+    /// Whether a new certificate authority is in the master's directory, and the master has yet to adopt it.
     fn is_begun(&self) -> bool {
         self.master.dir.join(FOUNDING).exists()
     }
@@ -101,7 +101,8 @@ impl Place {
         )
     }
 
-    /// Makes the authority and the administrator. The master begins when it finds the file in its directory.
+    /// Creates the certificate authority and the first administrator. The master adopts the authority when it
+    /// finds the `FOUNDING` file in its directory.
     fn begin(&self, masters: Vec<String>) -> anyhow::Result<ClientFile> {
         let mut founding = Founding::new(self.master.cluster_id(), masters);
         let file = founding.admit(Principal::Client(ClientNumber(1)), ADMINISTRATOR);
@@ -116,7 +117,7 @@ async fn permissive(cluster: &Option<String>, config: Option<&Path>, json: bool)
     let place = match Place::find(cluster, config) {
         Ok(place) => Some(place),
         Err(error) if config.is_some() => return Err(error),
-        // A closed cluster can be opened from anywhere.
+        // A client with a certificate needs no local master to make the cluster permissive.
         Err(error) => match find_cluster::find(cluster).and_then(|config| Ok(Client::new(config)?)) {
             Ok(client) if client.has_certificate() => None,
             _ => return Err(error),
@@ -141,7 +142,7 @@ async fn permissive(cluster: &Option<String>, config: Option<&Path>, json: bool)
     let file = match earlier_attempt(&place).await? {
         Some(file) => file,
         None => {
-            // The master would drop a second authority.
+            // The master would discard a second certificate authority.
             ensure!(!has_authority(&client).await?, "{}", place.without_administrator());
             place.begin(masters.clone())?
         }
@@ -161,8 +162,8 @@ async fn permissive(cluster: &Option<String>, config: Option<&Path>, json: bool)
     Ok(())
 }
 
-/// Whether the cluster has an authority. The masters refuse a client without a certificate in any case, but for
-/// different reasons.
+/// Whether the cluster has a certificate authority. The masters refuse this request without a certificate
+/// either way, but with different error codes.
 async fn has_authority(client: &Client) -> anyhow::Result<bool> {
     match client.members().await {
         Err(client::Error::Refused(refusal)) if refusal.code == Code::Unexpected => Ok(false),
@@ -176,7 +177,8 @@ fn administrator(file: &ClientFile) -> anyhow::Result<Client> {
     Ok(Client::new(Config { deadline: ANSWERED_WITHIN, ..config })?)
 }
 
-/// The administrator's file of an interrupted call, if the masters have its authority or will get it.
+/// The administrator's file left by an interrupted run, if the masters have adopted its certificate authority
+/// or are about to.
 async fn earlier_attempt(place: &Place) -> anyhow::Result<Option<ClientFile>> {
     if !place.administrator.exists() {
         ensure!(
@@ -199,7 +201,7 @@ async fn earlier_attempt(place: &Place) -> anyhow::Result<Option<ClientFile>> {
     }
     match administrator(&file)?.members().await {
         Ok(_) => Ok(Some(file)),
-        // The call ended before the master got anything.
+        // The earlier run ended before it passed the certificate authority to the master.
         Err(client::Error::Refused(_)) => Ok(None),
         Err(error) => Err(error).with_context(|| {
             format!(
@@ -306,8 +308,8 @@ async fn required(cluster: &Option<String>, cut_off: bool, json: bool) -> anyhow
     Ok(())
 }
 
-/// The chunkservers that do not run and have no certificate: they were down when the others got theirs. Those that run
-/// are in the list of callers.
+/// The chunkservers that are down and have missed the issuing of certificates. Running chunkservers without a
+/// certificate appear in `callers_without_certificate` instead.
 async fn chunkservers_without_certificate(client: &Client) -> anyhow::Result<BTreeSet<ServerId>> {
     let members: BTreeSet<Principal> = client.members().await?.iter().map(|member| member.who).collect();
     let stores = client.stores().await?;
@@ -315,8 +317,8 @@ async fn chunkservers_without_certificate(client: &Client) -> anyhow::Result<BTr
     Ok(away.filter(|server| !members.contains(&Principal::Server(*server))).collect())
 }
 
-/// Makes the administrator's file the `cluster.toml` of a directory that `cairn up` made. Earlier builds could not
-/// have read it there. Returns the file if anything was changed.
+/// Moves the administrator's file to `cluster.toml` in a directory of `cairn up`. This waits until the
+/// cluster is closed, because older builds cannot read that file. Returns the file if anything was changed.
 fn complete(dir: &Path) -> anyhow::Result<Option<ClientFile>> {
     let (administrator, cluster) = (dir.join(ADMINISTRATOR_FILE), dir.join(CLIENT_FILE));
     if administrator.symlink_metadata().is_ok_and(|found| found.is_symlink()) {
@@ -329,13 +331,13 @@ fn complete(dir: &Path) -> anyhow::Result<Option<ClientFile>> {
                 .with_context(|| format!("replace {}", cluster.display()))?;
             file
         }
-        // An earlier call may have ended after the step above.
+        // An earlier run may have been interrupted after the rename.
         false => read_file(&cluster)?,
     };
     if file.certificate.is_none() {
         return Ok(None);
     }
-    // Mounts may have been started with this name.
+    // Keep the old path valid, since running mounts may use it.
     symlink(CLIENT_FILE, &administrator).with_context(|| format!("make {}", administrator.display()))?;
     Ok(Some(file))
 }

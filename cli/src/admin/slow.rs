@@ -7,12 +7,12 @@ use common::wire::slow::{SLOW_MS, SlowRequest};
 use common::{Code, no_leader};
 use serde_json::{Value, json};
 
-/// A request and the server that remembers it.
+/// A slow request, and the name of the server that recorded it.
 pub type Found = (String, SlowRequest);
 
-/// Shows the requests, the latest last. With a number, only that request.
+/// Prints the slow requests, oldest first, or only the request with the id `number`.
 pub async fn run(config: Config, number: Option<&str>, json: bool) -> anyhow::Result<()> {
-    // This also has to work without a leader.
+    // `Client::new` does not wait for a leader, so the command also works without one.
     let (found, silent) = collect(&Client::new(config)?).await?;
     let shown = select(&found, number);
     shown.iter().for_each(|found| print_as(json, &as_json(found), line(found)));
@@ -27,8 +27,8 @@ pub async fn run(config: Config, number: Option<&str>, json: bool) -> anyhow::Re
     Ok(())
 }
 
-/// The requests that all masters remember, of their own and of stores, the latest last; and the masters that did not
-/// answer.
+/// Fetches the slow requests of masters and stores from all masters, oldest first. Also returns the masters
+/// that did not reply.
 async fn collect(client: &Client) -> anyhow::Result<(Vec<Found>, Vec<String>)> {
     let statuses = client.statuses().await;
     let Some(latest) = no_leader::latest(&statuses) else {
@@ -59,7 +59,6 @@ fn select<'a>(found: &'a [Found], number: Option<&str>) -> Vec<&'a Found> {
     found.iter().filter(is_wanted).collect()
 }
 
-/// One line of text.
 pub fn line((server, request): &Found) -> String {
     let SlowRequest { store: _, kind, request: number, file, chunk, ago_ms, steps } = request;
     let about = [number.map(|n| n.to_string()), file.map(|f| f.to_string()), chunk.map(|c| c.to_string())];

@@ -16,26 +16,25 @@ use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long to wait for the leader's answer: an election, and the time until it has heard from the stores.
+/// Timeout for the leader's reply. Covers an election and the stores' first heartbeats.
 const LEADER_WITHIN: Duration = Duration::from_millis(1500);
 
 /// Additional time if a majority of masters answers that there is no leader, since they will elect one.
 const ELECTED_WITHIN: Duration = Duration::from_secs(5);
 
-/// A master: its id and address, whether it votes, and its answer.
+/// A master in the status table.
 type Row<'a> = (Option<u64>, String, bool, Option<&'a Status>);
 
-/// The answers of the masters.
 struct MasterAnswers {
     answers: BTreeMap<u64, Status>,
-    /// The version of each master that has told it.
+    /// The software version of each master that has reported one.
     versions: BTreeMap<u64, String>,
     findings: Findings,
-    /// From the leader, which a majority follows.
+    /// The leader's replica counts. `None` without a leader that has a quorum.
     health: Option<Health>,
-    /// The same.
+    /// The security mode, as reported by the leader.
     security: Option<Security>,
-    /// The same.
+    /// The state of erasure coding, as reported by the leader.
     erasure: Option<ErasureReport>,
     /// Why the masters refuse this caller.
     refusal: Option<String>,
@@ -46,19 +45,21 @@ fn latest(answers: &BTreeMap<u64, Status>) -> Option<&Status> {
     answers.values().max_by_key(|s| (s.term, s.leader == Some(s.id), s.applied))
 }
 
-/// Whether a majority answers, but no leader that could tell how safe the chunks are.
+/// Whether a quorum of masters replies and supports health reports, so that waiting for an election is
+/// worthwhile.
 fn elects(answers: &BTreeMap<u64, Status>) -> bool {
     has_majority(answers) && latest(answers).is_some_and(|latest| latest.knows(Feature::Health))
 }
 
-/// The problem with chunks according to a leader of an earlier version, which does not count live replicas.
+/// Describes under-replication from the status of an older leader, which does not count live replicas.
 fn problem_of_earlier(leader: &Status) -> Option<String> {
     let Status { degraded, chunks, .. } = leader;
     (*degraded > 0).then(|| format!("{degraded} of {chunks} chunks have too few replicas"))
 }
 
 impl MasterAnswers {
-    /// Asks all masters at the same time: those in the configuration, and those that they name.
+    /// Queries all masters concurrently: the configured masters, and any further members listed in their
+    /// replies.
     async fn ask(config: &Config) -> anyhow::Result<MasterAnswers> {
         let client = Client::new(config.clone())?;
         let ask = |addr: String| {
@@ -93,7 +94,7 @@ impl MasterAnswers {
             health = tokio::time::timeout(ELECTED_WITHIN, asked).await.ok();
         }
         if matches!(health, Some(Ok(_))) && !has_majority(&answers) {
-            // For this long, a leader answers as before after the other masters have ended.
+            // A leader that has lost its quorum keeps replying for up to one election timeout.
             tokio::time::sleep(Duration::from_millis(ELECTION_MS_MAX)).await;
             health = client.within(LEADER_WITHIN, client.health()).await;
         }
@@ -147,7 +148,7 @@ impl MasterAnswers {
         })
     }
 
-    /// Problems, and then notes that are no problems.
+    /// Returns the problems, which make the command fail, and informational notes.
     fn find_problems(&self, headless: Option<String>) -> (Vec<String>, Vec<String>) {
         let (has_leader, mut notes) = (headless.is_none(), self.findings.notes.clone());
         let mut problems: Vec<String> = headless.into_iter().collect();

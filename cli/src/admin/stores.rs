@@ -9,7 +9,7 @@ use common::{ServerId, StoreId};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A store, where it is, whether it is drained, and its scrub.
+/// A store in the table of `cairn admin servers`.
 type Row<'a> = (&'a StoreInfo, Option<&'a StoreDetails>, bool, Option<&'a StoreScrub>);
 
 /// Prints one line for each store. In a narrow terminal, its place and its scrub get lines of their own.
@@ -44,7 +44,7 @@ pub async fn run(client: &Client, json: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The server that an administrator means.
+/// Resolves a chunkserver's id, host name or IP address from the command line.
 pub async fn server(client: &Client, name: Option<ServerName>) -> anyhow::Result<Option<ServerId>> {
     let host = match name {
         None => return Ok(None),
@@ -67,7 +67,7 @@ pub async fn server(client: &Client, name: Option<ServerName>) -> anyhow::Result
     Ok(servers.first().copied())
 }
 
-/// The stores that an administrator means.
+/// Resolves a store's or a chunkserver's name from the command line to store ids.
 pub async fn named(client: &Client, name: StoreName) -> anyhow::Result<Vec<StoreId>> {
     let server = match name {
         StoreName::Store(store) => return Ok(vec![store]),
@@ -76,7 +76,8 @@ pub async fn named(client: &Client, name: StoreName) -> anyhow::Result<Vec<Store
     let mut stores = client.stores().await?;
     stores.retain(|store| store.server == server);
     ensure!(!stores.is_empty(), "{server}: no such chunkserver; `cairn admin servers` lists them");
-    // The masters refuse a store that is up, and then nothing has changed.
+    // Put running stores first: the masters refuse to forget them, so the command fails before it changes
+    // anything.
     stores.sort_by_key(|store| !store.up);
     Ok(stores.iter().map(|store| store.store).collect())
 }
@@ -113,7 +114,7 @@ fn version(details: Option<&StoreDetails>) -> String {
     details.map_or("?".into(), |details| printable(details.version.as_bytes()))
 }
 
-/// The width of the column with the versions. Those of packages are longer than others.
+/// The width of the version column. Packaged builds have longer version strings.
 fn version_width(rows: &[Row]) -> usize {
     rows.iter().map(|(_, details, ..)| version(*details).chars().count()).max().unwrap_or(0).max(8)
 }
@@ -131,7 +132,7 @@ fn progress(scrub: Option<&StoreScrub>) -> String {
     scrub_percent(scrub).map_or("?".into(), |percent| format!("{percent:.1}%"))
 }
 
-/// When its last pass ended.
+/// How long ago the last scrub pass ended.
 fn scrubbed(scrub: Option<&StoreScrub>) -> String {
     scrub.map_or("?".into(), |scrub| format!("{} ago", format_age(scrub.scrubbed_ms)))
 }

@@ -1,4 +1,4 @@
-//! Describes coded chunks, as text or JSON. Their stores have strips, and none of them has a replica.
+//! Describes erasure-coded chunks, which have strips instead of replicas, as text or JSON.
 
 use crate::admin::replicas::chunks;
 use crate::support::output::{format_bytes, plural};
@@ -9,11 +9,11 @@ use futures::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// Explains the numbers of replicas in which the masters count coded chunks.
+/// Explains to the user how erasure-coded chunks appear in replica counts.
 pub const COUNTED_AS: &str =
     "a coded chunk counts as one replica more than the strips that it can still lose";
 
-/// Number of configurations that are requested at the same time.
+/// Maximum number of concurrent requests for chunk configurations.
 const ASKED_AT_ONCE: usize = 16;
 
 /// The state of erasure coding. `None` if the masters are of an earlier build, or this client is no administrator.
@@ -29,7 +29,7 @@ pub async fn are_used(client: &Client) -> client::Result<bool> {
     Ok(report(client, b"/").await?.is_some_and(|report| report.coded.chunks > 0))
 }
 
-/// How much is coded, and what waits for which reason. There are no lines if erasure coding is not used.
+/// Describes how much data is coded, and why other data still waits. Empty if erasure coding is not used.
 pub fn lines(report: &ErasureReport) -> Vec<String> {
     let ErasureReport { coded, jobs, policies, waiting, .. } = report;
     if (coded.chunks, *jobs, *policies) == (0, 0, 0) {
@@ -58,7 +58,7 @@ pub fn lines(report: &ErasureReport) -> Vec<String> {
     lines
 }
 
-/// The same as JSON.
+/// The state of erasure coding as JSON.
 pub fn report_json(ErasureReport { coded, jobs, policies, waiting, .. }: &ErasureReport) -> Value {
     let waiting: Option<Vec<Value>> = waiting.as_ref().map(|all| {
         all.iter().map(|item| json!({"why": item.why, "chunks": item.chunks, "bytes": item.bytes})).collect()
@@ -67,22 +67,22 @@ pub fn report_json(ErasureReport { coded, jobs, policies, waiting, .. }: &Erasur
         "stored_bytes": coded.stored_bytes, "saved_bytes": coded.saved_bytes(), "jobs": jobs, "waiting": waiting})
 }
 
-/// What the strip at a position contains.
+/// Whether the strip at `position` holds data or parity.
 pub fn role(code: ErasureCode, position: usize) -> &'static str {
     if position < code.data() { "data" } else { "parity" }
 }
 
-/// A strip by its number, which begins at 1: `data strip 2`.
+/// The display name of a strip, numbered from 1: `data strip 2`.
 pub fn name(code: ErasureCode, position: usize) -> String {
     format!("{} strip {}", role(code, position), position + 1)
 }
 
-/// The length of each strip in bytes. Stores tell the length that the chunk had when it was coded.
+/// The length of each strip in bytes. Stores report the length that the chunk had when it was coded.
 pub fn strip_bytes(code: ErasureCode, view: &ReplicaView) -> u64 {
     code.strip_bytes(view.length as u32).into()
 }
 
-/// What a store says of its strip.
+/// The state of a strip as reported by its store, as text.
 pub fn view_text(code: ErasureCode, view: &client::Result<ReplicaView>) -> String {
     match view {
         Ok(view) => format!("{}, {} bytes", view.epoch, strip_bytes(code, view)),
@@ -90,7 +90,7 @@ pub fn view_text(code: ErasureCode, view: &client::Result<ReplicaView>) -> Strin
     }
 }
 
-/// What the stores say of their strips, as JSON. `views` is in the order of the strips.
+/// The states of strips as reported by their stores, as JSON. `views` is in the order of the strips.
 pub fn views_json(code: ErasureCode, views: &[(StoreId, client::Result<ReplicaView>)]) -> Vec<Value> {
     let object = |(position, (store, view)): (usize, &(StoreId, client::Result<ReplicaView>))| {
         let mut strip = json!({"store": store.0, "strip": position + 1, "role": role(code, position)});
@@ -115,7 +115,7 @@ impl CodedRepairs {
         if items.is_empty() || !are_used(client).await? {
             return Ok(CodedRepairs::default());
         }
-        // Only the explanation has the configuration of a lost chunk.
+        // `config` fails for a lost chunk, but `explain` still returns its configuration.
         let config_of = async |handle| match client.config(handle).await {
             Err(error) if error.code() == Some(Code::Lost) => Ok(client.explain(handle).await?.config),
             config => config,
@@ -145,7 +145,7 @@ impl CodedRepairs {
     }
 }
 
-/// The live strips of a chunk that the masters count like so many `live` replicas.
+/// Formats the number of live strips, given the equivalent replica count `live` (see `COUNTED_AS`).
 pub fn live_strips(code: ErasureCode, live: u8) -> String {
     match usize::from(live) {
         0 => format!("fewer than {} of {} strips", code.data(), code.strips()),

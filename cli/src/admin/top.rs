@@ -22,7 +22,6 @@ const CLEAR: &str = "\x1b[H\x1b[J";
 /// Maximum length of a host's name in the table.
 const HOST_LENGTH: usize = 15;
 
-/// A line of the table.
 #[derive(Clone, Debug, PartialEq)]
 struct Row {
     store: StoreId,
@@ -30,11 +29,10 @@ struct Row {
     host: String,
     /// Whether the store has a lease.
     up: bool,
-    /// `None` if it has not reported twice yet, or not for a while.
+    /// `None` if the store has sent fewer than two load reports, or none recently.
     load: Option<Load>,
 }
 
-/// What to show, and how.
 #[derive(Clone, Copy)]
 pub struct Options {
     pub once: bool,
@@ -42,8 +40,8 @@ pub struct Options {
     pub json: bool,
 }
 
-/// Shows the table once, or again each time that the stores or clients have reported. Then an error is shown, too, and the
-/// next attempt follows.
+/// Shows the table once, or refreshes it at each reporting interval. While refreshing, errors are displayed
+/// and the request is retried.
 pub async fn run(client: &Client, Options { once, clients, json }: Options) -> anyhow::Result<()> {
     loop {
         let found = if clients { look_at_clients(client).await } else { look_at_stores(client).await };
@@ -51,7 +49,7 @@ pub async fn run(client: &Client, Options { once, clients, json }: Options) -> a
         let clear = if size.is_some() { CLEAR } else { "" };
         match found {
             Ok((_, objects)) if json => objects.iter().for_each(print),
-            // The last line remains empty.
+            // Leave the terminal's last line empty, so that the table does not scroll.
             Ok((lines, _)) => {
                 print!("{clear}{}", fitted(lines, size.map_or(usize::MAX, |(_, lines)| lines - 1)))
             }
@@ -67,7 +65,7 @@ pub async fn run(client: &Client, Options { once, clients, json }: Options) -> a
     }
 }
 
-/// The lines of the table, and the same as JSON.
+/// Fetches the clients' load, as table lines and as JSON objects.
 async fn look_at_clients(client: &Client) -> anyhow::Result<(Vec<String>, Vec<Value>)> {
     let loads = client.client_loads().await?;
     let loads = loads
@@ -104,7 +102,7 @@ fn rows(stores: &[StoreInfo], histories: &[StoreHistory], details: &[(StoreId, S
     rows
 }
 
-/// A duration of a bucket's upper bound.
+/// Formats the upper bound of a latency histogram's bucket.
 fn format_us(us: Option<u64>) -> String {
     match us {
         None => "-".into(),
@@ -113,7 +111,7 @@ fn format_us(us: Option<u64>) -> String {
     }
 }
 
-/// The end of a text that is too long is cut off.
+/// Truncates `text` to `length` characters, ending with an ellipsis.
 fn cut(text: &str, length: usize) -> String {
     match text.chars().count() > length {
         true => text.chars().take(length - 1).chain(['…']).collect(),
@@ -147,7 +145,7 @@ fn lines(rows: &[Row]) -> Vec<String> {
     std::iter::once(head).chain(rows.iter().map(line)).collect()
 }
 
-/// A table of at most so many lines.
+/// Joins the lines of a table, truncated to `lines_max` lines.
 fn fitted(mut lines: Vec<String>, lines_max: usize) -> String {
     let all = lines.len();
     if all > lines_max {
@@ -159,7 +157,7 @@ fn fitted(mut lines: Vec<String>, lines_max: usize) -> String {
 
 fn as_json(row: &Row) -> Value {
     let load = row.load.as_ref();
-    // Above the largest bound, the duration is not known.
+    // The histogram's overflow bucket has no upper bound, so the latency is unknown.
     let p99_us = load.and_then(Load::p99_us).filter(|us| *us < u64::MAX);
     json!({"store": row.store.0, "server": row.server.0, "host": row.host, "up": row.up,
         "reads_per_s": load.map(|load| load.reads), "writes_per_s": load.map(|load| load.writes),

@@ -478,7 +478,7 @@ fn master_id(text: &str) -> Result<u64, String> {
         .map_err(|_| "a master is named as `admin status` or `admin certs` shows it: 2 or m2".into())
 }
 
-/// An address for the list of masters, which all servers and clients get.
+/// Parses a master's address. It is validated here because all servers and clients will use it.
 fn master_address(text: &str) -> Result<String, String> {
     common_net::address::check(text).map(|()| text.into())
 }

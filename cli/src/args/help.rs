@@ -8,7 +8,7 @@ use std::fmt::Write;
 /// The heading of the options that every command takes.
 pub const GLOBAL_OPTIONS: &str = "Global options";
 
-/// Headings with the names of their commands. Commands that no group names stand in the one without names.
+/// Help headings with their commands. The group with an empty list gets all unlisted commands.
 type Groups = [(&'static str, &'static [&'static str])];
 
 const COMMANDS: &Groups = &[
@@ -32,7 +32,7 @@ const ADMIN_COMMANDS: &Groups = &[
     ("For developers", &["chunks", "locate", "explain"]),
 ];
 
-/// The command line with the help that people read.
+/// The command-line definition with the custom `--help` layout.
 pub fn command() -> Command {
     let put = [
         Arg::new("LOCAL").num_args(1..).help("Local files or directories; `-` is standard input"),
@@ -95,7 +95,7 @@ fn grouped(command: Command, groups: &Groups) -> Command {
     with_section(command, section.trim_start(), &options)
 }
 
-/// Describes the sources and the target apart. They are parsed as one list, since `clap` would otherwise take a source for
+/// Lists sources and target separately in the help. They are parsed as one list, since `clap` would otherwise take a source for
 /// the target if the next path begins with `-`.
 fn with_arguments(command: Command, arguments: [Arg; 2]) -> Command {
     let list = Command::new("list").args(arguments.map(|argument| argument.required(true)));

@@ -12,7 +12,7 @@ pub struct Up {
     /// Directory of the cluster; created if it does not exist [default: that of --cluster, else ./cairn-data]
     #[arg(id = "dir", long = "dir", value_name = "DIR")]
     pub named_dir: Option<PathBuf>,
-    /// The directory that this option or `--cluster` leads to.
+    /// The cluster's directory, resolved from `--dir` or `--cluster`.
     #[arg(skip)]
     pub dir: PathBuf,
     /// Masters of a new cluster [default: 3; with --bind, one on each of three hosts]

@@ -16,7 +16,7 @@ pub struct LifetimeOptions {
 }
 
 impl LifetimeOptions {
-    /// Ties the command to the process that started it, if it shall not go on alone.
+    /// Makes the command exit when its parent process does, unless `--keep-running` is given.
     pub fn end_with_parent(self) -> std::io::Result<()> {
         if self.keep_running { Ok(()) } else { ops::shutdown::end_with_parent() }
     }

@@ -10,7 +10,7 @@ use serde_json::json;
 use std::cmp::Reverse;
 use std::ffi::{OsStr, OsString};
 
-/// Requests that are sent at the same time.
+/// Maximum number of concurrent requests.
 const AT_A_TIME: usize = 16;
 
 pub async fn run(client: &Client, paths: &[OsString], depth: u32, json: bool) -> anyhow::Result<()> {

@@ -79,7 +79,7 @@ fn split_snapshot(path: &Path) -> Option<(OsString, OsString)> {
     Some((Path::new("/").join(dir).into(), path.file_name()?.into()))
 }
 
-/// Names the directory as well, if the masters refuse a snapshot by its name alone.
+/// Adds the directory and a hint to an error of the masters that mentions only the snapshot's name.
 fn about_snapshot(error: client::Error, dir: &[u8], name: &[u8]) -> anyhow::Error {
     let code = match &error {
         client::Error::Refused(refused) if refused.about == String::from_utf8_lossy(name) => refused.code,

@@ -9,9 +9,9 @@ use serde_json::json;
 use std::ffi::OsStr;
 use std::io::IsTerminal;
 
-/// How many entries a terminal shows: those that were deleted last.
+/// On a terminal, only this many of the most recently deleted entries are listed.
 const LINES: usize = 20;
-/// Requests that are sent at the same time.
+/// Maximum number of concurrent requests.
 const AT_A_TIME: usize = 16;
 
 /// Prints what was deleted at or below a path. Each size costs a request.
@@ -29,7 +29,7 @@ pub async fn list(
             entry.path.strip_prefix(below).is_some_and(|rest| matches!(rest, [] | [b'/', ..]))
         });
     }
-    // Programs get the whole list.
+    // Truncate the list only on a terminal, not for pipes or JSON.
     let is_read_by_user = !json && std::io::stdout().is_terminal();
     let older = if is_read_by_user { all.len().saturating_sub(LINES) } else { 0 };
     let sized = async |entry: TrashEntry| {

@@ -6,7 +6,7 @@ use client::{Client, Entry, FileKind};
 
 /// Prints the tree as a drawing, or each entry as a line of JSON.
 pub async fn tree(client: &Client, root: &[u8], json: bool) -> anyhow::Result<()> {
-    // The drawing has no lengths.
+    // Only the JSON output shows file lengths, and so needs exact ones.
     let list = async |dir: &[u8]| match json {
         true => client.list_exact(dir).await.map(|all| all.into_iter().map(Entry::from).collect()),
         false => client.list(dir).await,

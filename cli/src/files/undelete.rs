@@ -13,28 +13,28 @@ use std::os::unix::ffi::OsStrExt;
 /// `rm -rf` on a mount deletes entry by entry, and the directory last. Entries belong to the same deletion if
 /// the pauses between them are not longer than this.
 const PAUSE_NS: u64 = 10_000_000_000;
-/// Requests that are sent at the same time.
+/// Maximum number of concurrent requests.
 const AT_A_TIME: usize = 16;
 /// Maximum number of entries that a message names.
 const NAMED_MAX: usize = 5;
 
-/// The earliest of these times that leads up to `last` without a longer pause than `PAUSE_NS`.
+/// The start of the run of deletions that ends at `last` and has no gap longer than `PAUSE_NS`.
 fn began(mut times: Vec<u64>, last: u64) -> u64 {
     times.retain(|time| *time <= last);
     times.sort_unstable();
     times.into_iter().rev().fold(last, |began, time| if began - time <= PAUSE_NS { time } else { began })
 }
 
-/// What was deleted in a directory, and where it is restored. All times are those of the masters' log, in which a
-/// directory is always deleted after its contents.
+/// Selects the trash entries of a directory, and maps them to their restored paths. Times come from the
+/// masters' log, in which a directory is always deleted after its contents.
 struct Contents<'a> {
     from: &'a [u8],
     to: &'a [u8],
     /// When the directory was deleted, or the last of its entries.
     deleted: u64,
-    /// When another directory with the same path was deleted before. What was in that one does not count.
+    /// When an earlier directory with the same path was deleted. Entries deleted up to then are ignored.
     after: u64,
-    /// Whether the directory was restored, and with it the entries that it had in the end.
+    /// Whether the directory itself was restored, with the entries that it had when it was deleted.
     is_whole: bool,
 }
 
@@ -49,13 +49,13 @@ impl Contents<'_> {
         is_of_it.then(|| [trimmed(self.to), names].concat())
     }
 
-    /// The entries by their targets, of several with the same path the last one.
+    /// The directory's trash entries by target path. Of several entries with the same path, the latest wins.
     fn of(&self, trash: Vec<TrashEntry>) -> BTreeMap<Vec<u8>, TrashEntry> {
         trash.into_iter().filter_map(|entry| Some((self.target(&entry)?, entry))).collect()
     }
 }
 
-/// Those that lie in none of the others.
+/// The entries that are not below another entry.
 fn outermost(entries: &BTreeMap<Vec<u8>, TrashEntry>) -> Vec<(Vec<u8>, TrashEntry)> {
     let is_within_other = |path: &[u8]| {
         let mut ends = (1..path.len()).filter(|at| path[*at] == b'/');
@@ -65,7 +65,7 @@ fn outermost(entries: &BTreeMap<Vec<u8>, TrashEntry>) -> Vec<(Vec<u8>, TrashEntr
     all.map(|(path, entry)| (path.clone(), entry.clone())).collect()
 }
 
-/// Those of these paths where nothing exists.
+/// Returns the subset of `paths` that does not exist.
 async fn missing(client: &Client, paths: impl IntoIterator<Item = Vec<u8>>) -> Vec<Vec<u8>> {
     let look = |path: Vec<u8>| async move {
         let found = client.lookup(&path).await;
@@ -139,17 +139,17 @@ pub async fn run(client: &Client, from: &[u8], to: &[u8], json: bool) -> anyhow:
 
 struct Restored {
     count: usize,
-    /// Where something could not be restored, and why.
+    /// The paths that could not be restored, with their errors.
     failed: Vec<(Vec<u8>, client::Error)>,
-    /// What is missing because it was deleted before a pause.
+    /// The paths left in the trash because they belong to an earlier run of deletions.
     earlier: Vec<Vec<u8>>,
 }
 
-/// Restores what was deleted in a directory without a longer pause than `PAUSE_NS`.
+/// Restores the directory's last run of deletions, back to the first gap longer than `PAUSE_NS`.
 async fn restore(client: &Client, contents: &Contents<'_>) -> anyhow::Result<Restored> {
     let (mut since, mut count, mut failed) = (contents.deleted, 0, vec![]);
     let mut tried: BTreeSet<Vec<u8>> = BTreeSet::new();
-    // Masters of earlier versions tell the path of an entry only when its directory is restored. So this repeats.
+    // Loop, because older masters report an entry's path only after its directory has been restored.
     loop {
         let mut entries = contents.of(client.trash().await?);
         since = began(entries.values().map(|entry| entry.log_ns).collect(), since);
@@ -168,7 +168,7 @@ async fn restore(client: &Client, contents: &Contents<'_>) -> anyhow::Result<Res
         while let Some((path, done)) = done.next().await {
             match done {
                 Ok(()) => count += 1,
-                // This is an earlier version of an entry.
+                // The entry is an older version of a file that was restored with the directory.
                 Err(error) if contents.is_whole && error.code() == Some(Code::Exists) => {}
                 Err(error) => failed.push((path.clone(), error)),
             }

@@ -3,7 +3,7 @@
 use std::fs::OpenOptions;
 use std::io::ErrorKind;
 
-/// What to do about it; none if the device can be opened.
+/// Advice on getting access to `/dev/fuse`. `None` if the device can be opened.
 pub fn remedy() -> Option<&'static str> {
     let error = OpenOptions::new().read(true).write(true).open("/dev/fuse").err()?;
     Some(match error.kind() {

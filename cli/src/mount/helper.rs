@@ -10,7 +10,7 @@ use std::ffi::{OsStr, OsString};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// The names of the links.
+/// The names under which mount(8) and umount(8) run this binary.
 const NAME: &str = "mount.cairn";
 const UMOUNT_NAME: &str = "umount.fuse.cairn";
 /// The exit status of mount(8) if the call was correct, but the file system could not be mounted.
@@ -45,8 +45,9 @@ fn is_from_mount_fuse(words: &[OsString]) -> bool {
     matches!(words, [spec, _, flag, _] if flag == "-o" && spec.to_str().is_some_and(is_spec))
 }
 
-/// Unmounts for umount(8), which passes on its own options. With write-behind, the last changes are sent before: when a
-/// machine stops, its network ends soon after the command does. `-f` and `-l` are for mounts whose servers do not answer.
+/// Unmounts on behalf of umount(8), with its options. Flushes write-behind changes first, because at shutdown
+/// the network goes down soon afterwards. `-f` and `-l` skip the flush: they are for mounts with unreachable
+/// servers.
 fn umount(words: Vec<OsString>) -> anyhow::Result<Infallible> {
     let point = words.first().context("usage: umount.fuse.cairn MOUNT-POINT, as umount(8) calls it")?;
     let is_urgent = |word: &OsString| {

@@ -6,7 +6,7 @@ use clap::Parser;
 use mount::{Cache, Options};
 use std::time::Duration;
 
-/// Options without effect. They are for mount(8) and systemd, concern access times, which Cairn does not record, or ask
+/// Options without effect. They are for mount(8) and systemd, control access times, which Cairn does not record, or ask
 /// for what a mount does anyway.
 const WITHOUT_EFFECT: &str = "defaults auto noauto user nouser users nousers owner noowner group nogroup nofail _netdev \
     _rnetdev silent loud comment helper uhelper \
@@ -14,7 +14,7 @@ const WITHOUT_EFFECT: &str = "defaults auto noauto user nouser users nousers own
     acl posixacl user_xattr default_permissions iversion noiversion nomand symfollow seclabel user_id group_id \
     big_writes use_ino nonempty fg soft intr";
 
-/// Options of other file systems that Cairn cannot follow, and why.
+/// Options of other file systems that Cairn cannot support, and why.
 const IMPOSSIBLE: [(&str, &str); 6] = [
     ("noacl nouser_xattr", "a mount always has access control lists and extended attributes"),
     ("hard timeo retrans", "`wait=SECONDS` sets how long calls wait for servers"),
@@ -47,7 +47,7 @@ pub fn apply(args: &mut Mount) -> anyhow::Result<(Options, Duration)> {
         if let Some((_, why)) = IMPOSSIBLE.iter().find(|(names, _)| is_in(names)) {
             ensure!(is_sloppy, "-o {word}: not supported; {why}");
         } else if mount::mount_option(word).is_some() || is_in(LABELS) {
-            // As with mount(8), the last of two opposites counts.
+            // As with mount(8), the last of two opposite options (`ro`, `rw`) wins.
             flags.retain(|earlier| subject(earlier) != subject(word));
             flags.push(word);
         } else if !(word.is_empty() || is_in(WITHOUT_EFFECT) || name.to_lowercase().starts_with("x-")) {
@@ -91,7 +91,7 @@ pub fn split(list: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// What an option of the kernel has in common with its opposite.
+/// Maps a mount flag and its opposite to the same name: `nosuid` to `suid`, `rw` to `ro`.
 pub fn subject(flag: &str) -> &str {
     match flag {
         "rw" => "ro",
@@ -160,7 +160,7 @@ mod tests {
     fn each_option_of_the_command_can_stand_in_fstab() {
         let command = Line::command();
         let shown = command.get_arguments().filter(|argument| !argument.is_hide_set());
-        // These two say what the command does, and not how the mount behaves.
+        // `--detach` and `--restart` control the command, not the mount.
         let is_option = |long: &str| !["detach", "restart"].contains(&long);
         for argument in shown.filter(|argument| argument.get_long().is_some_and(is_option)) {
             let value = match argument.get_id().as_str() {

@@ -1,5 +1,5 @@
-//! `cairn mount --restart`: has the installed program take a mount over. mount(8) asks for the same by `-o remount`, and so does
-//! `systemctl reload` for a mount unit.
+//! `cairn mount --restart`: hands a live mount over to the installed binary. `mount -o remount` and
+//! `systemctl reload` of a mount unit do the same.
 
 use crate::args::{Cairn, Command, Mount};
 use crate::mount::{options, resolve};
@@ -31,7 +31,7 @@ pub fn run(mut args: Mount) -> anyhow::Result<()> {
     let (named, wanted) = (named_options(&args), settings(args)?);
     if is_remount || !named.is_empty() {
         let present = settings(parse(keeper.command_line().with_context(about)?)?)?;
-        // mount(8) names all options, and a user only some.
+        // A remount lists all options. With `--restart`, compare only the options that the user gave.
         let changed = wanted.symmetric_difference(&present).map(|setting| name_of(setting));
         let changed = changed.filter(|name| is_remount || named.contains(options::subject(name)));
         let unknown = NOT_COMPARED.into_iter().filter(|name| !is_remount && named.contains(*name));
@@ -61,11 +61,11 @@ fn name_of(word: &str) -> &str {
     word.split(['=', '(']).next().unwrap_or(word)
 }
 
-/// The subjects of the options that the user has named, also with their default values.
+/// The base names of the options that the user gave explicitly, even if set to their defaults.
 fn named_options(args: &Mount) -> BTreeSet<String> {
     let mut names: Vec<String> =
         args.options.iter().flat_map(|list| options::split(list)).map(|word| name_of(word).into()).collect();
-    // mount(8) starts the program with another kind of command line, and all options behind `-o`.
+    // Parsing may fail under mount(8), which uses another syntax and passes all options with `-o`.
     if let Ok(line) = Cairn::command().try_get_matches()
         && let Some(given) = line.subcommand_matches("mount")
     {

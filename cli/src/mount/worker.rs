@@ -1,4 +1,5 @@
-//! The process that the keeper of a mount starts to answer the kernel. It gets the keeper's arguments.
+//! The worker process of a mount, which serves FUSE requests. The keeper process starts it with its own
+//! arguments.
 
 use crate::args::Mount;
 use crate::mount::{dev_fuse, options, resolve};
@@ -17,15 +18,16 @@ use tokio::runtime::Handle;
 
 /// Masters that do not answer a mount within this time count as unreachable.
 const READY_WITHIN: Duration = Duration::from_secs(2);
-/// How often a worker tries to get the port of the last one, which can take a moment to end, and at which interval.
+/// Retries for binding the metrics port, which the previous worker may hold until it has exited.
 const LISTEN_ATTEMPTS: (u32, Duration) = (100, Duration::from_millis(100));
 
 pub fn run(args: Mount, cluster: &Option<String>, keeper: u32) -> anyhow::Result<()> {
     chunkserver::parent::die_with_parent(keeper);
-    // The keeper may have started it through a descriptor, whose number would be its name.
+    // If the keeper executed this binary through a file descriptor, the process would be named after that
+    // number.
     let _ = rustix::thread::set_name(c"cairn");
-    // To free memory, the kernel may have to write to this mount, which must not wait for that memory then. Threads
-    // inherit this setting.
+    // Avoid a deadlock in memory reclaim: the kernel may write back to this mount to free memory, so the
+    // worker's allocations must not wait for that. Threads inherit this setting.
     if let Err(error) = rustix::process::configure_io_flusher_behavior(true) {
         tracing::debug!(%error, "the kernel gives this only to root");
     }
@@ -40,20 +42,21 @@ pub fn run(args: Mount, cluster: &Option<String>, keeper: u32) -> anyhow::Result
 }
 
 async fn serve(worker: &Worker, mut args: Mount, cluster: &Option<String>) -> anyhow::Result<()> {
-    // Terminals and systemd send signals to both processes. Only the keeper counts them.
+    // Terminals and systemd signal both keeper and worker. Only the keeper acts on signals.
     let _ignored = ops::shutdown::service_signal()?;
     let (mut options, wait) = options::apply(&mut args)?;
     let mounted = worker.mounted()?;
     let (config, point) = match &mounted {
-        // The arguments may name both by relative paths.
+        // A replacement worker does not resolve cluster and mount point again, since the arguments may be
+        // relative paths.
         Some(config) => (Config { owner: find_cluster::owner()?, ..config.clone() }, PathBuf::new()),
         None => {
             if let Some(dir) = find_cluster::running_dir(cluster).filter(|_| args.source.is_none()) {
-                // `cairn down` finds the mount by it.
+                // `cairn down` recognizes the cluster's mounts by their source.
                 options.source = dir.display().to_string();
             }
             let mut config = find_cluster::find_silently(cluster)?;
-            // In the background, the process leaves its working directory.
+            // Make the path absolute, because a background process changes its working directory.
             config.credential_file = config.credential_file.map(std::path::absolute).transpose()?;
             (config, resolve(&args.point)?.context("the directory was removed")?)
         }
@@ -61,7 +64,8 @@ async fn serve(worker: &Worker, mut args: Mount, cluster: &Option<String>) -> an
     let (owner, reads_here, file) = (config.owner, !args.no_local_reads, config.credential_file.clone());
     let connect = |config| Client::connect(Config { deadline: wait, reads_here, owner, ..config });
     let client = match connect(config).await {
-        // Silent masters say nothing about the file, and without it the mount would miss renewed certificates.
+        // Fall back to the saved credentials only after a refusal. A timeout does not prove the file invalid,
+        // and without the file the mount would miss renewed certificates.
         Err(error @ client::Error::Refused(_))
             if let Some((file, saved)) = file.zip(worker.saved_config()?) =>
         {

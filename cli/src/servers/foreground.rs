@@ -47,7 +47,7 @@ pub fn master(args: Master, json: bool) -> anyhow::Result<()> {
         return Ok(());
     }
     if init {
-        // The new group would keep this address.
+        // Reject unusable addresses now, before they are stored in the new Raft membership.
         let impossible = config.impossible_addresses();
         ensure!(impossible.is_empty(), "{}: {}", server.config.display(), impossible.join("; "));
         tell_of_mistakes(&mistakes);
@@ -80,7 +80,7 @@ pub fn master(args: Master, json: bool) -> anyhow::Result<()> {
     master::run(config)
 }
 
-/// Says what follows `--init --join`.
+/// Prints the next steps after `--init --join`.
 fn tell_of_join(role: &str, config: &Path, dirs: &[PathBuf]) {
     println!(
         "this {role} has joined the cluster; start it now: cairn {role} --config {}",
@@ -97,7 +97,7 @@ fn tell_of_join(role: &str, config: &Path, dirs: &[PathBuf]) {
     }
 }
 
-/// Prints the probable mistakes in a configuration, if no server is started.
+/// Prints warnings about a configuration, for commands that start no server and so have no log.
 fn tell_of_mistakes(mistakes: &[String]) {
     mistakes.iter().for_each(|mistake| eprint_line(format_args!("warning: {mistake}")));
 }
@@ -120,7 +120,8 @@ fn found(mut config: Config) -> anyhow::Result<()> {
     common_net::write_private(&file, toml::to_string(&administrator)?.as_bytes())
         .with_context(|| format!("write {}", file.display()))?;
     founding.write(&config.dir)?;
-    // The configuration gets its identity from this file. Until it is there, the command begins anew.
+    // Saving the credential is the commit point: it gives the master its identity. Before that, repeating the
+    // command starts from scratch.
     master::credential::save(&config.dir, &credential)?;
     master::init(&config)?;
     println!(
@@ -250,7 +251,7 @@ fn recovered_json(config: &Config, done: &Recovered, accepted: &AcceptedLoss) ->
     })
 }
 
-/// The number of these files, and a line for each.
+/// Formats a heading with the number of files, followed by one line per file.
 fn list(what: &str, files: &[Vec<u8>]) -> String {
     let lines = files.iter().map(|path| format!("\n  {}", printable(path)));
     format!("{what}: {}{}", files.len(), lines.collect::<String>())

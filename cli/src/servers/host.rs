@@ -1,4 +1,4 @@
-//! The part that the servers in one directory have in their cluster.
+//! Reads the configurations and credentials of the servers in a directory of `cairn up`.
 
 use crate::support::find_cluster::accepts;
 use client::{Client, ClientFile, Config};
@@ -38,8 +38,8 @@ pub fn chunkserver_credential(dir: &Path) -> Option<ClientFile> {
     Some(ClientFile { masters: config.masters, ..own })
 }
 
-/// What to do if the cluster still lists a master on this host that does not run, and is not its `own`. It asks with the
-/// `credential` of a chunkserver, since every host has one.
+/// Returns advice if the cluster lists a master on this host that is not running, other than `own`. Queries
+/// the masters with a chunkserver's `credential`, since every host has one.
 pub async fn lost_master(credential: &ClientFile, host: IpAddr, own: Option<u64>) -> Option<String> {
     let config = Config::of_file(credential).ok()?;
     let masters = chunkserver::credential::masters(config.cluster?, config.credentials, config.masters);

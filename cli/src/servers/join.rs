@@ -62,7 +62,7 @@ pub fn host(args: &Up, given: &str) -> anyhow::Result<Infallible> {
             joining.finish(&spec, &admitted, &std::env::current_exe()?)?;
         }
         Err(error) => {
-            // Without a certificate, nothing is worth continuing.
+            // If the host was refused before it got any certificate, there is nothing to resume, so clean up.
             if matches!(error.downcast_ref(), Some(JoinError::Refused(_))) && !joining.has_certificate() {
                 joining.undo();
             }
@@ -88,18 +88,19 @@ fn chunkservers_again(dir: &Path, given: &str, token: &mut Option<Token>) -> any
         if let Some((_, Standing::Accepted | Standing::Unknown)) = former {
             continue;
         }
-        // Standard input has it only once.
+        // Cache the token, because standard input can be read only once.
         let token = match token {
             Some(token) => token,
             None => token.insert(read(given)?),
         };
         let Err(error) = join_chunkserver(&config, token, former.as_ref()) else { continue };
         if former.is_some() {
-            // The other servers of this host can run.
+            // Not fatal: the other servers of this host can still run.
             eprint_line(format_args!("cairn: {name}: {error:#}"));
             continue;
         }
-        // It has only a key. With that, the chunkserver would not start, and so neither would this host.
+        // The failed join left a credential file with a key but no certificate, which would keep the
+        // chunkserver, and so this host, from starting.
         let _ = std::fs::remove_file(config.data[0].join(CREDENTIAL));
         return Err(error).with_context(|| {
             format!(
@@ -130,7 +131,8 @@ fn master_again(args: &Up, given: &str, token: Option<Token>) -> anyhow::Result<
     })
 }
 
-/// Refuses a token of another cluster. The text of a valid directory's token does not matter otherwise.
+/// Rejects a token for another cluster. A malformed token is ignored, since a directory that has joined needs
+/// none.
 fn check_cluster(dir: &Path, cluster: &str, given: &str) -> anyhow::Result<()> {
     match given.parse::<Token>() {
         Ok(token) if !cluster.is_empty() && token.cluster.to_string() != cluster => bail!(
@@ -172,7 +174,7 @@ pub fn master(config: &master::config::Config, given: &str) -> anyhow::Result<()
     if let Some(own) = read_file(&file).ok().filter(|own| own.certificate.is_some()) {
         check_cluster(&config.dir, &own.cluster, given)?;
         check_master(config, &own)?;
-        // An earlier attempt may have been interrupted after the masters had admitted it.
+        // An earlier attempt may have been interrupted after the masters had admitted this master.
         return master::init(&joined(config, &own)?);
     }
     if !config.initial.is_empty() {
@@ -240,7 +242,7 @@ fn member(
     let mut files: Vec<ClientFile> = vec![];
     for dir in &config.data {
         let Ok(own) = read_file(&dir.join(CREDENTIAL)) else { continue };
-        // Usually, all directories have the same one.
+        // Skip duplicates: usually all data directories have the same certificate.
         if own.certificate.is_some() && files.iter().all(|file| file.certificate != own.certificate) {
             check_cluster(dir, &own.cluster, given)?;
             files.push(own);
@@ -262,7 +264,8 @@ fn member(
     Ok(found)
 }
 
-/// Gives a chunkserver a new credential. A `former` one stays until the masters have given the new certificate.
+/// Gives a chunkserver a new credential. The credential of its `former` identity is kept until the new
+/// certificate is issued.
 fn join_chunkserver(
     config: &chunkserver::config::Config,
     token: &Token,
@@ -295,7 +298,7 @@ fn join_chunkserver(
     let who = join_as(token, role, &new).with_context(|| {
         format!("the masters refuse the certificate of {former}, and it cannot join again")
     })?;
-    // The server copies its credential into directories that have none.
+    // Remove the old credential from the other directories. The chunkserver copies the new one there.
     for dir in &config.data[1..] {
         match std::fs::remove_file(dir.join(CREDENTIAL)) {
             Err(error) if error.kind() != ErrorKind::NotFound => {
@@ -338,13 +341,13 @@ async fn admit(token: &Token, joining: &Joining) -> anyhow::Result<Admitted> {
     };
     let client = match &master {
         Some((id, credential)) => administrator(*id, credential, joining).await?,
-        // A chunkserver may not give this host access to files.
+        // A chunkserver's certificate grants no file access, so leave it out of the client file.
         None => ClientFile { certificate: None, key: None, ..chunkserver.1.clone() },
     };
     Ok(Admitted { master, chunkserver, client })
 }
 
-/// Makes an administrator for this host, in the name of its master.
+/// Creates an administrator's credential for this host, authorized by its master's certificate.
 async fn administrator(id: u64, master: &ClientFile, joining: &Joining) -> anyhow::Result<ClientFile> {
     let path = joining.file("administrator.key");
     let key = match std::fs::read(&path) {

@@ -16,9 +16,9 @@ use std::sync::Arc;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::signal::unix::SignalKind;
 
-/// The line on standard output that says that the gateway is ready begins with this.
+/// Prefix of the line on standard output that announces that the gateway is ready.
 pub const SERVING: &str = "serving S3 on ";
-/// Most connections that wait to be accepted. S3 clients open hundreds at once.
+/// Length of the listen backlog. S3 clients open hundreds of connections at once.
 const BACKLOG: u32 = 4096;
 
 /// Serves until the process is asked to end.
@@ -60,7 +60,7 @@ async fn serve(client: Client, args: S3) -> anyhow::Result<()> {
     }
     let stop = async move {
         (&mut signals).await;
-        // After that, Ctrl-C does not wait for the requests that still run.
+        // During the graceful shutdown, Ctrl-C exits without waiting for running requests.
         tokio::spawn(async move {
             while (&mut signals).await != SignalKind::interrupt() {}
             std::process::exit(1);
@@ -72,13 +72,13 @@ async fn serve(client: Client, args: S3) -> anyhow::Result<()> {
 
 fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
     let socket = if addr.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    // Connections of the process before must not block a restart.
+    // Lingering connections of the previous process must not block a restart.
     socket.set_reuseaddr(true)?;
     socket.bind(addr)?;
     socket.listen(BACKLOG)
 }
 
-/// Explains why an address cannot be used. `option` is the one that names another.
+/// Explains why an address cannot be bound. `option` is the flag that sets the address.
 pub fn cannot_listen(addr: SocketAddr, error: &io::Error, option: &str) -> anyhow::Error {
     match error.kind() {
         io::ErrorKind::AddrInUse => anyhow!(

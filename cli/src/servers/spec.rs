@@ -1,4 +1,4 @@
-//! Which servers the options of `cairn up` ask for, and where they differ from those that exist.
+//! Derives a cluster specification from the options of `cairn up`, and compares it with the existing servers.
 
 use crate::args::Up;
 use crate::servers::host::chunkserver_config;
@@ -7,7 +7,6 @@ use ops::cluster::{Cluster, Ports, Security, Spec};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
-/// Number of masters of a new cluster.
 pub const MASTERS: u32 = 3;
 /// Number of chunkservers of a new cluster, and of the racks over which they are spread.
 const CHUNKSERVERS: u32 = 5;
@@ -28,7 +27,7 @@ pub fn spec(args: &Up) -> anyhow::Result<Spec> {
         return spec_with(args, bind, Ports::Fixed, (1, 1, 0));
     }
     let chunkservers = args.chunkservers.unwrap_or(CHUNKSERVERS);
-    // The rack of a host that is one of several is its address.
+    // In a multi-host cluster, each host is a rack, named after its address.
     let is_rack = existing.is_some_and(|config| config.rack == bind.to_string());
     let racks = if is_rack { 0 } else { RACKS.min(chunkservers) };
     let ports = if bind.is_loopback() { Ports::Any } else { Ports::Next };

@@ -28,19 +28,18 @@ use std::io::{IsTerminal, Write};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// Time limit for the masters to accept the size of a small cluster.
+/// Timeout of the request that marks a small cluster as intentional.
 const ACCEPTED_WITHIN: Duration = Duration::from_secs(15);
-/// How often the addresses of the masters are recorded.
+/// Interval at which the masters' addresses are written to `cluster.toml`.
 const MASTERS_EVERY: Duration = Duration::from_secs(10);
-/// Time limit for the state of the masters.
+/// Timeout of status requests to the masters.
 const STATUS_WITHIN: Duration = Duration::from_secs(2);
-/// Said if another program uses the port of the dashboard.
+/// Message printed if another program uses the dashboard's port.
 const NO_DASHBOARD: &str = "the dashboard waits for its port";
 /// How often a running cluster checks whether its directory was deleted, and whether a log is too large.
 const DELETED_EVERY: Duration = Duration::from_secs(1);
 /// A file that exists while the cluster is up.
 const READY: &str = "up.ready";
-/// The log of the process that `--detach` starts.
 const LOG: &str = "up.log";
 
 pub fn up(mut args: Up, cluster: Option<&str>) -> anyhow::Result<()> {
@@ -156,7 +155,7 @@ async fn run(args: &Up, spec: &Spec) -> anyhow::Result<()> {
             }
             _ = looks.tick() => {
                 if cluster.is_deleted() {
-                    // Its servers are killed: they have nothing left to write to.
+                    // Returning kills the servers, whose data directories are gone.
                     bail!("{} was deleted, so its servers end", cluster.dir().display());
                 }
                 limit_logs(cluster.dir());
@@ -187,7 +186,7 @@ async fn run(args: &Up, spec: &Spec) -> anyhow::Result<()> {
     cluster.stop_all()
 }
 
-/// Limits the logs of all processes in the directory. One that is missing, or cannot be changed, is left alone.
+/// Limits the size of all logs in the directory. Skips logs that are missing or not writable.
 fn limit_logs(dir: &Path) {
     let of_servers =
         cluster::names(dir).unwrap_or_default().into_iter().map(|name| format!("{name}/log.txt"));
@@ -217,8 +216,8 @@ fn record_ready(dir: &Path, is_ready: bool) -> std::io::Result<()> {
     }
 }
 
-/// Reports to the masters that a chunkserver has ended. Usually its parent process does that, but this has
-/// been killed, too.
+/// Reports a chunkserver's exit to the masters. Its supervisor process usually does that, but was killed,
+/// too.
 fn report(cluster: &Cluster, name: &str) {
     if !name.starts_with("cs") {
         return;
@@ -247,7 +246,7 @@ fn detach(args: &Up) -> anyhow::Result<()> {
     record_ready(&args.dir, false)?;
     let ready = args.dir.join(READY);
     let log_path = args.dir.join(LOG);
-    // What the new process says is read from the log, so that must not be emptied meanwhile.
+    // Limit the log now, so that it is not truncated while the child's startup messages are read from it.
     let _ = log::limit(&log_path);
     let log = background::open_log(&log_path)?;
     let began = Instant::now();
@@ -270,7 +269,7 @@ fn detach(args: &Up) -> anyhow::Result<()> {
     }
     let others_join = is_for_several_hosts(args);
     warn_of_few_replicas(few_replicas(&args.dir)?.filter(|_| is_new && !others_join), is_new && others_join);
-    // Its log must not contain a token.
+    // Print the join token from this process, so that it stays out of the background process's log.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let file = find_cluster::read_file(&args.dir.join(cluster::CLIENT_FILE))?;

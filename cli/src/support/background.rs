@@ -1,7 +1,8 @@
 //! Runs this command again, in the background.
 //!
-//! The new process begins in the process group of the command: while a directory is being mounted on demand, the
-//! kernel lets only that group use it. When it is ready, it leaves the group, the terminal and the directory.
+//! The child starts in the command's process group, because during an automount the kernel lets only that
+//! group access the mount point. Once ready, the child leaves the group, the terminal and the working
+//! directory.
 
 use anyhow::{Context, bail};
 use rustix::process::{Pid, setsid, test_kill_process_group};
@@ -19,9 +20,9 @@ use std::time::{Duration, Instant};
 /// Interval between checks whether the background process is ready.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
-/// Creates a log for a background process in the system's temporary directory. The log of an earlier process
-/// is renamed, since it may tell why that ended. It is not appended to: everybody can write to that
-/// directory, and the name may be a link to a file that only root may write.
+/// Creates a log for a background process. An earlier log is renamed, since it may explain why that process
+/// exited. Appending would be unsafe: in the world-writable temporary directory, the name may be a link to
+/// one of root's files.
 pub fn new_log(path: &Path) -> anyhow::Result<File> {
     let mut old = path.as_os_str().to_owned();
     old.push(".old");
@@ -95,7 +96,8 @@ pub fn start(
         .spawn()
         .context("start the background process")?;
     let (began, pid) = (Instant::now(), Pid::from_child(&child));
-    // `getpgid` cannot tell: it has no number for a group from outside of a container.
+    // The child has detached once it leads a process group. `getpgid` cannot check that, since a group
+    // created outside a container has no id inside it.
     while !ready()? || test_kill_process_group(pid).is_err() {
         if let Some(status) = child.try_wait()? {
             match said().trim().trim_start_matches("cairn: ") {

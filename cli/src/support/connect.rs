@@ -22,8 +22,8 @@ where
         client.close().await;
         done
     });
-    // Tasks that were interrupted clean up. A thread that reads standard input or a pipe may never end, so
-    // there is a limit.
+    // Let interrupted tasks clean up, with a timeout, since a thread that reads standard input or a pipe may
+    // never end.
     runtime.shutdown_timeout(CLEAN_UP);
     done
 }

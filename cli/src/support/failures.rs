@@ -11,7 +11,6 @@ use std::io::ErrorKind;
 pub struct Failures {
     /// The progress bar, which is on standard error, too.
     bar: ProgressBar,
-    /// Number of files that failed.
     pub count: u64,
 }
 
@@ -26,10 +25,10 @@ impl Failures {
         self.bar.suspend(|| eprintln!("cairn: {what}"));
     }
 
-    /// The result for one file; none if it failed.
+    /// Returns the result for one file, or prints its error and returns `None`.
     ///
     /// # Errors
-    /// The error would occur for all other files, too. The command must end.
+    /// The error would affect all other files, too, so the command must end.
     pub fn ok_or_print<T>(&mut self, done: anyhow::Result<T>) -> anyhow::Result<Option<T>> {
         match done {
             Ok(done) => Ok(Some(done)),
@@ -41,7 +40,7 @@ impl Failures {
         }
     }
 
-    /// The result of the command.
+    /// Fails if any file has failed.
     pub fn end(self) -> anyhow::Result<()> {
         if self.count == 0 { Ok(()) } else { Err(AlreadyPrinted.into()) }
     }
@@ -82,13 +81,13 @@ fn concerns_one_file(error: &anyhow::Error) -> bool {
     }
 }
 
-/// Says a refusal in other words than the masters, who do not know what the user typed. It keeps its number, which
-/// scripts may look for.
+/// Rewords an error of the masters, which do not know what the user typed. Keeps the numeric code, which
+/// scripts may match.
 pub fn refusal(code: Code, why: impl fmt::Display) -> anyhow::Error {
     anyhow::anyhow!("{why} [{}]", code as u16)
 }
 
-/// Adds what an administrator does if the masters do not answer.
+/// Adds a troubleshooting hint if the error is a timeout of the masters.
 pub fn with_remedy(error: anyhow::Error) -> anyhow::Error {
     match error.downcast_ref::<Error>() {
         Some(Error::Unknown { .. }) => anyhow::anyhow!("{error:#}; `cairn admin health` says what to do"),

@@ -24,7 +24,7 @@ pub fn find(cluster: &Option<String>) -> anyhow::Result<Config> {
     Ok(Config { owner: owner()?, ..config })
 }
 
-/// The same without a warning.
+/// Like `find`, but prints no warning about the credential file's permissions.
 pub fn find_silently(cluster: &Option<String>) -> anyhow::Result<Config> {
     Ok(Config { owner: owner()?, ..locate(cluster)?.0 })
 }
@@ -40,7 +40,7 @@ pub fn owner() -> anyhow::Result<Owner> {
     Ok(Owner { uid: own.uid(), gid: own.gid() })
 }
 
-/// The configuration, and what the user should know about its file.
+/// The client configuration, and a warning if its credential file is world-readable.
 fn locate(cluster: &Option<String>) -> anyhow::Result<(Config, Option<String>)> {
     let named = cluster.as_deref().unwrap_or(DEFAULT_DIR);
     let path = Path::new(named);
@@ -70,7 +70,7 @@ fn locate(cluster: &Option<String>) -> anyhow::Result<(Config, Option<String>)> 
     Ok((Config::new(addrs), None))
 }
 
-/// Where the user has named the cluster.
+/// The option or environment variable that named the cluster, as a prefix for error messages.
 fn name_of_setting() -> &'static str {
     let is_option = |arg: std::ffi::OsString| arg.as_encoded_bytes().starts_with(b"--cluster");
     if std::env::args_os().any(is_option) { "--cluster " } else { "CAIRN_CLUSTER=" }
@@ -88,7 +88,7 @@ fn local(dir: &Path, file: &Path) -> anyhow::Result<(Config, Option<String>)> {
     }
     let path = file;
     let file = read_file(path)?;
-    // Its servers may also have been started one by one, without `cairn up`.
+    // The servers may also have been started one by one, without `cairn up`.
     if matches!(cluster::running_pid(dir), Ok(None)) && !file.masters.iter().any(|addr| accepts(addr)) {
         bail!(
             "the cluster in {} is not running; `cairn up --detach --dir {}` starts it",
@@ -100,7 +100,7 @@ fn local(dir: &Path, file: &Path) -> anyhow::Result<(Config, Option<String>)> {
     Ok((Config { credential_file: Some(path.into()), ..config }, warning_of_readable_key(path, &file)))
 }
 
-/// Copies of a credential file often have the mode of ordinary files.
+/// A warning if the private key is world-readable, as copies of a credential file often are.
 fn warning_of_readable_key(path: &Path, file: &client::ClientFile) -> Option<String> {
     let mode = std::fs::metadata(path).ok()?.mode();
     (file.key.is_some() && mode & 0o004 != 0).then(|| {

@@ -21,19 +21,20 @@ use tracing::{Level, Metadata};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::MakeWriter;
 
-/// Maximum of lines that wait to be written. Further ones are dropped and counted.
+/// Capacity of the queue of log lines. Further lines are discarded and counted.
 const LINES_MAX: usize = 4096;
-/// The thread that writes the log pauses this long when it has nothing to do. Lines that come meanwhile need not wake it.
+/// The writer thread sleeps this long when the queue is empty, so that a burst of lines does not wake it for
+/// each line.
 const PAUSE: Duration = Duration::from_millis(1);
 /// How long a process that ends waits until its log is written.
 const END_LIMIT: Duration = Duration::from_secs(1);
 
-/// Lines that wait to be written.
+/// The sending end of the queue to the log's writer thread.
 #[derive(Clone)]
 struct Lines {
     queue: SyncSender<Vec<u8>>,
     counts: Arc<Counts>,
-    /// What each line begins with.
+    /// Prepended to each line: the journal priority, or nothing.
     prefix: &'static str,
 }
 
@@ -128,12 +129,12 @@ fn is_journal(file: &std::fs::Metadata, variable: Option<OsString>) -> bool {
     variable.is_some_and(|stream| stream == *format!("{}:{}", file.dev(), file.ino()))
 }
 
-/// Writes the remaining lines when it is dropped.
+/// A guard that flushes the queued log lines when dropped.
 #[must_use = "the last lines are written when it is dropped"]
 pub struct Log(Lines);
 
 impl Log {
-    /// Starts the log to standard error, at the level in `CAIRN_LOG`, or else at this one.
+    /// Starts the log to standard error, at the level in `CAIRN_LOG`, or else at the level `otherwise`.
     pub fn start(otherwise: &str, bound: Bound) -> io::Result<Log> {
         let given = std::env::var("CAIRN_LOG").ok();
         let filter = given.and_then(|text| EnvFilter::try_new(with_present_names(&text)).ok());

@@ -11,29 +11,28 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Nanoseconds of a second.
 const NANOS: i64 = 1_000_000_000;
 
-/// Prints a line to standard output, for the user who started a process that goes on. An error is ignored:
-/// standard output may be a file on a disk that is full by now, and this must not end the process.
+/// Like `println!`, but ignores errors: a long-running process must not die because its output goes to a full
+/// disk.
 pub fn print_line(line: std::fmt::Arguments) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }
 
-/// The same, to standard error.
+/// Like `eprintln!`, but ignores errors.
 pub fn eprint_line(line: std::fmt::Arguments) {
     // In one write, so that lines of several processes do not mix.
     let _ = std::io::stderr().write_all(format!("{line}\n").as_bytes());
 }
 
-/// Tells the user something about a command that goes on, or that succeeds.
+/// Prints a non-fatal message to standard error.
 pub fn notice(what: std::fmt::Arguments) {
     // Clears the line, which may contain a progress bar.
     let clear = if std::io::stderr().is_terminal() { "\r\x1b[K" } else { "" };
     eprint_line(format_args!("{clear}cairn: {what}"));
 }
 
-/// Names directories that a command has made above its target: the path may be mistyped.
+/// Reports the parent directories that a command has created, since they may indicate a mistyped path.
 pub fn tell_of_made(dirs: &[String]) {
     if !dirs.is_empty() {
         let what = if dirs.len() == 1 { "directory" } else { "directories" };
@@ -41,8 +40,8 @@ pub fn tell_of_made(dirs: &[String]) {
     }
 }
 
-/// Tells the user once what the command waits for, how long at most, and why, if nothing listens at the masters'
-/// addresses.
+/// Returns a callback that prints, once, what the command is waiting for and its timeout. The message also
+/// says if all masters refuse connections.
 pub fn waiting(config: &client::Config) -> impl Fn(&dyn std::fmt::Display) + Send + Sync + use<> {
     let (told, secs, masters) = (AtomicBool::new(false), config.deadline.as_secs(), config.masters.clone());
     move |what| {
@@ -101,12 +100,11 @@ pub fn format_time(ns: i64) -> String {
     DateTime::from_timestamp_nanos(ns).format("%Y-%m-%d %H:%M:%S").to_string()
 }
 
-/// The same in the time zone of this machine, as ls(1) shows times.
+/// Formats nanoseconds since 1970 in the local time zone, as ls(1) does.
 pub fn local_time(ns: i64) -> String {
     DateTime::from_timestamp_nanos(ns).with_timezone(&Local).format("%Y-%m-%d %H:%M:%S").to_string()
 }
 
-/// Attributes as JSON.
 pub fn attr_json(path: &[u8], attr: &Attr) -> Value {
     with_seconds(json!({
         "path": String::from_utf8_lossy(path),
@@ -131,8 +129,8 @@ pub fn not_text(path: &[u8]) -> Option<&[u8]> {
     std::str::from_utf8(path).is_err().then_some(path)
 }
 
-/// Splits each time in nanoseconds: adds `mtime_seconds` and `mtime_nanoseconds` to `mtime_ns`, and so on.
-/// Programs that keep numbers as doubles round the first (RFC 8259, section 6).
+/// Adds `X_seconds` and `X_nanoseconds` for each field `X_ns`, which JSON parsers that use doubles would
+/// round (RFC 8259, section 6).
 pub fn with_seconds(mut value: Value) -> Value {
     let time = |(key, ns): (&String, &Value)| Some((key.strip_suffix("_ns")?.to_owned(), ns.as_i64()?));
     let times: Vec<_> = value.as_object().into_iter().flatten().filter_map(time).collect();

@@ -11,8 +11,7 @@ use std::path::Path;
 /// The credential file of the administrator who gave certificates to an open cluster.
 pub const ADMINISTRATOR_FILE: &str = "admin.toml";
 
-/// Adds the link to a credential file, and removes links to clusters that do not exist any more. A link has no
-/// second copy of the key.
+/// Adds the link to a credential file, and removes links to clusters that do not exist any more. A link avoids a second copy of the private key.
 pub fn link(target: &Path, file: &ClientFile) -> anyhow::Result<()> {
     match client::credentials_dir() {
         Some(dir) if file.certificate.is_some() => link_in(&dir, target, file),
@@ -28,7 +27,7 @@ fn link_in(dir: &Path, target: &Path, file: &ClientFile) -> anyhow::Result<()> {
         let is_of_a_cluster = std::fs::read_link(&path)
             .is_ok_and(|to| to.ends_with(CLIENT_FILE) || to.ends_with(ADMINISTRATOR_FILE));
         if is_of_a_cluster && matches!(path.metadata(), Err(error) if error.kind() == ErrorKind::NotFound) {
-            // Another `cairn up` may have removed it.
+            // Ignore errors: a concurrent `cairn up` may have removed the link.
             let _ = std::fs::remove_file(&path);
         }
     }
@@ -37,7 +36,7 @@ fn link_in(dir: &Path, target: &Path, file: &ClientFile) -> anyhow::Result<()> {
         Ok(now) if now == target => return Ok(()),
         // The cluster's directory was moved.
         Ok(_) => std::fs::remove_file(&link).with_context(|| format!("remove {}", link.display()))?,
-        // A copy of the credential file.
+        // The name is taken by a copy of the credential file, which is kept.
         Err(_) if link.exists() => return Ok(()),
         Err(_) => {}
     }

@@ -55,7 +55,7 @@ pub fn parent(path: &[u8]) -> &[u8] {
     }
 }
 
-/// Carries out a command that makes missing directories above its target, and then names those that are new.
+/// Runs a command that creates the missing parent directories of `target`, and reports which it created.
 pub async fn telling_of_made<T>(client: &Client, target: &[u8], command: impl Future<Output = T>) -> T {
     let (mut missing, mut dir) = (vec![], parent(target));
     while dir != b"/" && is_missing(client, dir).await {
@@ -65,7 +65,7 @@ pub async fn telling_of_made<T>(client: &Client, target: &[u8], command: impl Fu
     let done = command.await;
     let mut made = vec![];
     for dir in missing {
-        // If the command has failed, they may be missing still.
+        // If the command has failed, the directory may still be missing.
         if client.lookup(dir).await.is_err() {
             break;
         }
@@ -75,8 +75,8 @@ pub async fn telling_of_made<T>(client: &Client, target: &[u8], command: impl Fu
     done
 }
 
-/// The result of a request that gives something this path. The masters only refuse the path, so this says if what is
-/// missing is the directory for it.
+/// Improves the error of a request that creates `path`: says so if the parent directory is missing, which the
+/// masters' error does not.
 pub async fn in_directory<T>(client: &Client, path: &[u8], done: client::Result<T>) -> anyhow::Result<T> {
     let dir = parent(path);
     match done {
@@ -99,8 +99,7 @@ pub fn names_directory(typed: &OsStr) -> bool {
     matches!(typed.as_bytes().rsplit(|b| *b == b'/').next(), Some(b"" | b"." | b".."))
 }
 
-/// Resolves symbolic links among the directories of a path, which the masters do not follow. What does not exist stays
-/// as it was typed.
+/// Resolves symbolic links among the directories of a path, which the masters do not follow. Missing components stay as typed.
 pub async fn resolve(client: &Client, typed: &OsStr) -> anyhow::Result<Vec<u8>> {
     let path = path(typed);
     match client.lookup(&path).await {
@@ -132,14 +131,14 @@ pub async fn existing(client: &Client, typed: &OsStr) -> anyhow::Result<Vec<u8>>
     Ok(path)
 }
 
-/// What a path refers to after symbolic links are followed, within the cluster.
+/// Follows symbolic links within the cluster, and returns the final path and its attributes.
 pub async fn follow(client: &Client, typed: &OsStr) -> anyhow::Result<(Vec<u8>, Attr)> {
     let at = existing(client, typed).await?;
     let attr = client.lookup(&at).await?;
     follow_link(client, at, attr).await
 }
 
-/// The same for a path that was looked up already.
+/// Like `follow`, for a path whose attributes were already looked up.
 pub async fn follow_link(
     client: &Client,
     mut at: Vec<u8>,
@@ -159,12 +158,11 @@ pub async fn follow_link(
     bail!("{}: too many levels of symbolic links", printable(&first));
 }
 
-/// Where a command puts its results.
+/// The destination operand of a command such as `cp`, `mv` or `put`.
 #[derive(Debug)]
 pub struct Target {
-    /// The path in the cluster.
     pub path: Vec<u8>,
-    /// Whether it is an existing directory, which will contain the results.
+    /// Whether `path` is an existing directory, which will contain the results.
     pub is_directory: bool,
     /// Whether only a directory can get this path, since it was typed with a slash at the end.
     wants_directory: bool,
@@ -216,7 +214,7 @@ impl Target {
     /// The source is not a directory, and the target was typed as a directory that does not exist.
     pub fn of(&self, name: &[u8], directory: bool) -> anyhow::Result<Vec<u8>> {
         match self {
-            // A source without a name stands for its contents.
+            // For a source without a name, such as `DIR/.`, the contents go directly into the target.
             Target { is_directory: true, path, .. } if !name.is_empty() => Ok(join(path, name)),
             Target { wants_directory: true, is_directory: false, path } if !directory => {
                 Err(no_such_directory(path))

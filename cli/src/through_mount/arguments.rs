@@ -9,13 +9,13 @@ use std::ffi::OsString;
 /// What a command does with a symbolic link at the end of a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LastLink {
-    /// It acts on the link itself.
+    /// The command acts on the link itself.
     Kept,
-    /// It acts on the link's target.
+    /// The command acts on the link's target.
     Followed,
-    /// It follows a link to a directory, and replaces any other.
+    /// The command follows a link to a directory, and replaces any other link.
     FollowedToDirectory,
-    /// It reads the link's target, but needs the link's name.
+    /// The command reads the link's target, but names the result after the link.
     Fetched,
 }
 
@@ -23,9 +23,9 @@ pub enum LastLink {
 #[derive(Clone, Copy, Debug)]
 pub struct Use {
     pub link: LastLink,
-    /// Whether it changes something there, or gives somebody access to it.
+    /// Whether the command modifies the path, or grants access to it.
     pub changes: bool,
-    /// Whether it looks for the path in the trash.
+    /// Whether the command looks the path up in the trash.
     pub in_trash: bool,
 }
 
@@ -38,8 +38,8 @@ const ENTERS: Use = Use { link: LastLink::FollowedToDirectory, ..CHANGES_NAME };
 const UNDELETES: Use = Use { in_trash: true, ..CHANGES_NAME };
 
 impl Use {
-    /// Whether a link at the end is followed if it lies in no mount, as `$PWD` can. Its target is never deleted or
-    /// renamed in its place.
+    /// Whether to follow a final symbolic link that lies outside any mount, as `$PWD` can. A command that
+    /// deletes or renames a link must never act on its target.
     pub fn follows_local_link(self) -> bool {
         !self.changes || self.link != LastLink::Kept
     }
@@ -52,7 +52,7 @@ pub struct Argument<'a> {
 }
 
 impl Argument<'_> {
-    /// The mount into which it leads, if it is absolute.
+    /// The Cairn mount into which the path leads, if the path is absolute.
     pub fn entered<'t>(&self, table: &'t Table) -> Option<&'t Mount> {
         walk::entered(table, self.typed, self.how.follows_local_link())
     }
@@ -67,7 +67,7 @@ fn both<'a>(mut first: Vec<Argument<'a>>, second: Vec<Argument<'a>>) -> Vec<Argu
     first
 }
 
-/// Lets a command that shows a directory, and has got none, show the working directory.
+/// Makes `ls`, `tree`, `df` and `du` default to the working directory.
 pub fn default_to_working_directory(command: &mut Command) {
     match command {
         Command::Fs(Fs::Ls { path, .. } | Fs::Tree { path } | Fs::Df { path, .. }) => {
@@ -78,7 +78,7 @@ pub fn default_to_working_directory(command: &mut Command) {
     }
 }
 
-/// All paths in the cluster that a command has got.
+/// The arguments of a command that are paths in the cluster.
 pub fn of(command: &mut Command) -> Vec<Argument<'_>> {
     match command {
         Command::Fs(command) => of_fs(command),

@@ -11,14 +11,14 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
-/// The inode number of a mounted directory, whatever its id is.
+/// The inode number that FUSE reports for a mount's root, whatever its file id.
 pub const MOUNTED_INODE: u64 = 1;
-/// A mount may show older times for a second.
+/// The comparison is retried, since a mount may return cached timestamps for a second.
 const TRIES: u32 = 4;
 const AGAIN: Duration = Duration::from_millis(400);
 
-/// Whether a local directory is one of the cluster's, seen through a mount. Directories of another cluster can have
-/// the same number, but were not changed at the same nanosecond.
+/// Whether `local` is the cluster's directory `path`, seen through a mount. Also compares the ctime, since a
+/// directory of another cluster can have the same inode number.
 pub async fn is_same(client: &Client, local: &Path, path: &[u8]) -> anyhow::Result<bool> {
     let about = || format!("read {}", printable_path(local));
     if statfs(local).with_context(about)?.f_type != FUSE_MAGIC {

@@ -1,4 +1,4 @@
-//! Finds the path in the cluster for a local path, and has the masters confirm it.
+//! Translates a local path into a cluster path, and verifies the result with the masters.
 
 use super::arguments::{LastLink, Use};
 use super::same_directory::{self, MOUNTED_INODE};
@@ -28,12 +28,12 @@ pub struct Translator<'a> {
 /// The path in the cluster for a local one.
 struct Translated {
     path: Vec<u8>,
-    /// How many of its last names do not exist.
+    /// Number of trailing path components that do not exist.
     missing: usize,
 }
 
 impl Translated {
-    /// Commands care whether a path was typed with a slash or a dot at its end.
+    /// Restores the trailing `/` or `/.` of the typed path, which is significant to commands.
     fn ending_like(self, typed: &OsStr) -> OsString {
         OsString::from_vec(match typed.as_bytes().last() {
             Some(b'/') => join(&self.path, b""),
@@ -53,8 +53,9 @@ impl<'a> Translator<'a> {
         Ok(self.translate(start, typed, how).await?.ending_like(typed))
     }
 
-    /// Translates an absolute path that leads into a mount, unless the cluster has it. If the cluster has only the path of
-    /// the mount point, as for a new file, the meaning counts in which more of the path exists.
+    /// Translates an absolute path that leads into a mount, unless the same path exists in the cluster. If
+    /// only a prefix that includes the mount point exists there, as for a new file, the reading with fewer
+    /// missing components wins.
     pub async fn absolute(&mut self, typed: &OsStr, how: Use) -> anyhow::Result<OsString> {
         let own = paths::path(typed);
         let (existing, missing) = self.existing_part(&own).await?;
@@ -62,7 +63,7 @@ impl<'a> Translator<'a> {
             return Ok(typed.into());
         }
         let translated = self.translate(Path::new("/"), typed, how).await;
-        // This spelling never leads through a mount.
+        // For error messages: a path from the root's inode, which is never taken for a path through a mount.
         let from_root = word(OsStr::from_bytes(&[&inode_path(FileId::ROOT)[..], &own].concat())).to_string();
         if entered(self.table, OsStr::from_bytes(existing), true).is_none() {
             return match translated {
@@ -85,7 +86,7 @@ impl<'a> Translator<'a> {
         Ok(translated.ending_like(typed))
     }
 
-    /// The longest beginning of a path that the cluster has, and how many names follow it.
+    /// The longest prefix of `path` that exists in the cluster, and the number of remaining components.
     async fn existing_part<'p>(&self, path: &'p [u8]) -> anyhow::Result<(&'p [u8], usize)> {
         let (mut at, mut missing) = (path, 0);
         while at != b"/" {
@@ -99,7 +100,7 @@ impl<'a> Translator<'a> {
         Ok((at, missing))
     }
 
-    /// What is at a path, or the code with which the masters say that this client has nothing there.
+    /// Looks up a path. The inner error means that the path does not exist or is inaccessible to this client.
     async fn find(&self, path: &[u8]) -> client::Result<Result<Attr, Code>> {
         use Code::{BadName, NoRight, NoSuchFileId, NotADirectory, NotFound};
         match self.client.lookup(path).await {
@@ -151,7 +152,7 @@ impl<'a> Translator<'a> {
         Ok(Translated { path, missing: missing.len() })
     }
 
-    /// The path at which the masters have a directory of a mount.
+    /// Finds the cluster path of the mounted directory `dir`, and verifies it with the masters.
     async fn confirm(&self, mount: &Mount, dir: &Path) -> anyhow::Result<Vec<u8>> {
         let point = printable_path(&mount.point);
         let identity =
@@ -205,14 +206,15 @@ impl<'a> Translator<'a> {
     }
 }
 
-/// The values of `--root` with which mounts on this machine were started. Those of earlier builds tell it in no other way.
+/// The `--root` arguments of the mount processes on this machine. Older mounts expose their root in no other
+/// way.
 fn roots_of_running_mounts() -> Vec<Vec<u8>> {
     let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let lines = processes.filter_map(|process| std::fs::read(process.path().join("cmdline")).ok());
     lines.filter_map(|line| root_option(&line)).collect()
 }
 
-/// The directory that a command line of `cairn mount` names. Zero bytes separate its words.
+/// Extracts `--root` from the NUL-separated command line of `cairn mount`.
 fn root_option(line: &[u8]) -> Option<Vec<u8>> {
     let words = line.split(|b| *b == 0).skip_while(|word| *word != b"mount");
     let mut words = words.skip_while(|word| !word.starts_with(b"--root"));

@@ -8,16 +8,16 @@ use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-/// Where a path leads.
+/// A resolved local path, split into its existing and missing parts.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Place {
     /// The part that exists, without `.`, `..` and symbolic links. Only its last name can be a link.
     pub found: PathBuf,
-    /// The names after it.
+    /// The components after `found`, which do not exist.
     pub missing: Vec<OsString>,
 }
 
-/// Follows a path from a directory. `follows` says if a link at its end counts as its target.
+/// Resolves a path relative to `start`. `follows` decides whether a final symbolic link is followed.
 pub fn walk(start: &Path, typed: &OsStr, follows: impl Fn(&Path) -> bool) -> io::Result<Place> {
     walk_until(start, typed, follows, |_| false)
 }
@@ -64,7 +64,7 @@ fn walk_until(
             }
             Ok(meta) if meta.is_dir() || left.is_empty() => at = next,
             Ok(_) => return Err(Errno::NOTDIR.into()),
-            // Nobody knows what is above a directory that does not exist.
+            // `..` cannot be resolved after a missing directory.
             Err(error) if error.kind() == ErrorKind::NotFound && !left.iter().any(|name| name == "..") => {
                 let rest = left.into_iter().rev().filter(|name| name != ".");
                 return Ok(Place { found: at, missing: std::iter::once(name).chain(rest).collect() });
@@ -109,7 +109,7 @@ mod tests {
             assert!(leads(typed, false).is_err(), "{typed}");
         }
 
-        // The mount point does not exist, so a look at it would fail.
+        // The mount point does not exist, so accessing it would fail.
         symlink("mnt/x", top.join("into")).unwrap();
         let table =
             Table::parse(format!("2 1 0:4 / {}/mnt rw - fuse.cairn cairn rw", top.display()).as_bytes());

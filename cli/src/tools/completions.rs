@@ -15,13 +15,13 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::sync::mpsc;
 use std::time::Duration;
 
-/// Contains the name of the shell that asks.
+/// The environment variable in which the completion script passes the shell's name.
 const VARIABLE: &str = "CAIRN_COMPLETE";
-/// After this time, nothing is offered: the user still types.
+/// Timeout for completing cluster paths. It is short because the user is typing.
 const ANSWERED_WITHIN: Duration = Duration::from_millis(300);
-/// Maximum of names that are offered.
+/// Maximum number of completion candidates.
 const NAMES_MAX: u32 = 1000;
-/// Arguments that are no paths, although they can contain any bytes.
+/// Arguments of type `OsString` that are not paths.
 const NO_PATHS: [&str; 3] = ["text", "name", "names"];
 
 /// Makes bash put paths into quotes where they need them.
@@ -31,11 +31,11 @@ const BASH_QUOTES: &[u8] = br#"_cairn() {
 }
 complete -o nospace -o bashdefault -F _cairn cairn
 "#;
-/// zsh loads the script at the first Tab, and this answers it.
+/// zsh loads the script at the first Tab, so the script must also serve that first completion.
 const ZSH_FIRST: &[u8] = br#"if [ "$funcstack[1]" = _cairn ]; then _clap_dynamic_completer_cairn "$@"; fi
 "#;
 
-/// Prints the script that makes a shell ask this program.
+/// Prints the script that registers this program as a shell's completer.
 pub fn print_script(shell: clap_complete::Shell) -> io::Result<()> {
     let (shells, mut script) = (Shells::builtins(), vec![]);
     let shell = shells.completer(&shell.to_string()).expect("both lists have the same shells");
@@ -48,7 +48,8 @@ pub fn print_script(shell: clap_complete::Shell) -> io::Result<()> {
     io::stdout().write_all(&script)
 }
 
-/// If a shell asks, prints its completions. There are no messages, since they would be in the user's command line.
+/// Prints completions and returns `true` if a shell requested them. Errors are not printed, since they would
+/// garble the user's command line.
 pub fn answer_shell() -> bool {
     if std::env::var_os(VARIABLE).is_none_or(|shell| shell.is_empty() || shell == "0") {
         return false;
@@ -61,7 +62,7 @@ pub fn answer_shell() -> bool {
 
 /// Adds the completion of paths in the cluster.
 fn with_paths(command: Command) -> Command {
-    // These have paths of both kinds.
+    // `put` and `get` take both local and cluster paths.
     let is_transfer = matches!(command.get_name(), "put" | "get");
     let complete = |arg: Arg| {
         let can_be_path = arg.get_value_parser().type_id() == ValueParser::os_string().type_id();
@@ -73,7 +74,8 @@ fn with_paths(command: Command) -> Command {
     command.mut_args(complete).mut_subcommands(with_paths)
 }
 
-/// The paths in the cluster that begin with what was typed, if a master answers in time, and on request local ones.
+/// Completes `typed` with cluster paths, if a master replies in time, and with local paths if `also_local` is
+/// set.
 fn paths(typed: &OsStr, also_local: bool) -> Vec<CompletionCandidate> {
     let (cluster, plain) = (named_cluster(std::env::args_os()), without_backslashes(typed.as_bytes()));
     let names = names_for(OsStr::from_bytes(&plain));
@@ -101,7 +103,7 @@ fn find(cluster: &Option<String>, typed: &[u8]) -> Option<Vec<Vec<u8>>> {
         if !begin.is_empty()
             && let Ok(attr) = client.lookup(&crate::support::paths::path(OsStr::from_bytes(typed))).await
         {
-            // The page begins after this name.
+            // The listing starts after the typed name, so add the exact match separately.
             entries.insert(0, client::Entry { name: begin.into(), attr });
         }
         let fitting = entries.into_iter().filter(|entry| entry.name.starts_with(begin));
@@ -134,7 +136,7 @@ fn named_cluster(words: impl Iterator<Item = OsString>) -> Option<String> {
     named.map(plain).or_else(|| std::env::var("CAIRN_CLUSTER").ok())
 }
 
-/// A word of a command line without the backslashes before its characters.
+/// Removes the shell's backslash escapes from a word.
 fn without_backslashes(word: &[u8]) -> Vec<u8> {
     let mut is_quoted = false;
     let plain = |b: &&u8| {

@@ -9,7 +9,7 @@ use anyhow::{Context, bail, ensure};
 use ops::drill::{DRILLS, Drill, Outcome, Watch};
 use std::time::Duration;
 
-/// How long `watch` runs at most. All that it has written must fit into memory as a list, and be read in the end.
+/// Maximum duration of `cairn drill watch`, which records every write in memory and reads it back at the end.
 const WATCH_SECONDS_MAX: u64 = 3600;
 
 pub fn run(args: args::Drill, cluster: &Option<String>, json: bool) -> anyhow::Result<()> {
@@ -40,7 +40,7 @@ pub fn run(args: args::Drill, cluster: &Option<String>, json: bool) -> anyhow::R
         "all" => DRILLS.iter().filter(|drill| drill.in_all()).collect(),
         one => vec![Drill::named(one)?],
     };
-    // A wrong path is noticed now, and not after minutes.
+    // Check the output paths before the drill, which takes minutes.
     args.report.iter().try_for_each(|path| ops::files::check_writable(path))?;
     args.table.iter().try_for_each(|path| ops::drill::check_table(path))?;
     if chosen.iter().any(|drill| drill.needs_network()) {

@@ -12,7 +12,8 @@ pub fn write(command: Command, dir: &Path) -> Result<()> {
 }
 
 fn write_with_subcommands(command: &Command, dir: &Path) -> Result<()> {
-    // Not an empty date, which would be left out, so that the name of the program would become the date.
+    // Use a space as the date. An empty date would be omitted, and the program's name would shift into its
+    // field.
     let page = clap_mangen::Man::new(command.clone()).date(" ");
     let page = page.source(format!("Cairn {}", common::version())).manual("Cairn");
     let mut text = Vec::new();

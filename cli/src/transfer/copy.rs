@@ -28,11 +28,11 @@ use std::time::Instant;
 /// What a copy keeps of its original, beside the contents.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Keep {
-    /// New files get its mode and modification time, and belong to the user who copies.
+    /// New files get the original's mode and modification time, and belong to the user who copies.
     ModeAndTime,
     /// Owner, mode, times, hard links and extended attributes.
     Everything,
-    /// The same for an original in a snapshot of the target. Files that have not changed since stay as they are.
+    /// Like `Everything`, for restoring a snapshot. Files unchanged since the snapshot are skipped.
     Snapshot,
 }
 
@@ -57,15 +57,16 @@ pub async fn cp(
     copier.report(json)
 }
 
-/// The copies of one command.
+/// The state of one `cp` or `snapshot restore` command.
 struct Copier {
     client: Client,
     options: CopyOptions,
     keep: Keep,
-    /// Each yields its original, and what was copied: nothing if the target was up to date.
+    /// The running copies. Each yields the source's id and the amount copied, or `None` if the target was up
+    /// to date.
     under_way: ParallelFiles<(FileId, Option<Copied>)>,
     hard_links: HardLinks,
-    /// The directories that get attributes in the end, and their originals.
+    /// The copied directories, with the original attributes that `finish` applies.
     directories: Vec<(Vec<u8>, Attr)>,
     began: Instant,
     files: u64,
@@ -118,7 +119,7 @@ impl Copier {
         self.copy(source, attr, target).await
     }
 
-    /// Copies a file or a tree, except for what `finish` does.
+    /// Copies a file or a tree. Hard links and directory attributes are left to `finish`.
     async fn copy(&mut self, from: Vec<u8>, attr: Attr, to: Vec<u8>) -> anyhow::Result<()> {
         if attr.kind == FileKind::Directory {
             self.tree(from, to).await?;
@@ -210,7 +211,8 @@ impl Copier {
         Ok(())
     }
 
-    /// Makes the hard links. Then it sets the attributes of directories, whose times each new name has changed.
+    /// Creates the deferred hard links, then sets the directories' attributes, since each new entry changes a
+    /// directory's times.
     async fn finish(&mut self) -> anyhow::Result<()> {
         for (copy, to) in self.hard_links.take_waiting() {
             let Some(copy) = copy else {
@@ -251,7 +253,8 @@ impl Copier {
     }
 }
 
-/// Quotas count a copy like any other data, but most of it takes no space.
+/// Checks quotas, which count a copy in full. Disk space is not checked, since most of the data is shared
+/// with the original.
 async fn check_room(client: &Client, from: &[u8], to: &[u8]) -> anyhow::Result<()> {
     let length = client.usage(from).await.map_or(0, |usage| usage.bytes);
     free_space::check(client, to, &printable(from), Size { length, data: 0 }).await
@@ -276,7 +279,7 @@ async fn copy_file(client: &Client, from: &[u8], attr: &Attr, to: &[u8]) -> anyh
     Ok(Copied::default())
 }
 
-/// Gives a file another name. Returns `false` if it has that name already.
+/// Creates a hard link. Returns `false` if `to` already refers to the file.
 async fn link(client: &Client, file: &[u8], to: &[u8]) -> anyhow::Result<bool> {
     let id = client.lookup(file).await?.file;
     if client.lookup(to).await.is_ok_and(|there| there.file == id) {
@@ -285,7 +288,8 @@ async fn link(client: &Client, file: &[u8], to: &[u8]) -> anyhow::Result<bool> {
     replacing(client, to, || client.link(file.into(), to.into())).await.map(|()| true)
 }
 
-/// Creates a name by a request that replaces nothing. What has that name goes to the trash, unless it is a directory.
+/// Calls `make`, which fails if `path` exists. In that case, moves the existing entry to the trash and
+/// retries, unless it is a directory.
 async fn replacing<T, F>(client: &Client, path: &[u8], make: impl Fn() -> F) -> anyhow::Result<()>
 where
     F: Future<Output = client::Result<T>>,

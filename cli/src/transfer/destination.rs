@@ -18,10 +18,10 @@ use std::path::{Path, PathBuf};
 use std::sync::RwLock;
 use tempfile::TempPath;
 
-/// Shared by all that overwrite a file, which has neither its old nor its new contents meanwhile.
+/// Read-locked during each in-place overwrite, so that the process does not exit with a half-written file.
 static OVERWRITING: RwLock<()> = RwLock::new(());
 
-/// Waits until no file is being overwritten. After that, none will be: this process ends.
+/// Waits for running overwrites, and blocks new ones for good. Called before the process exits.
 pub fn finish_overwriting() {
     let finished = OVERWRITING.try_write().or_else(|_| {
         eprint_line(format_args!("cairn: waiting until a file has all of its new contents"));
@@ -30,7 +30,6 @@ pub fn finish_overwriting() {
     std::mem::forget(finished);
 }
 
-/// Where data goes.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Destination {
     /// A regular file gets this name, and replaces a file that has it.
@@ -82,7 +81,7 @@ pub struct Partial {
 }
 
 impl Partial {
-    /// Has `make` create it under an unused name.
+    /// Calls `make` with an unused temporary name in the directory of `to`.
     fn new<R>(to: &Path, make: impl FnMut(&Path) -> io::Result<R>) -> anyhow::Result<(Partial, R)> {
         let dir = dir_of(to);
         let made = tempfile::Builder::new().prefix(".cairn-get-").make_in(dir, make);
@@ -90,29 +89,27 @@ impl Partial {
         Ok((Partial { path, to: to.into() }, made))
     }
 
-    /// An empty file, which only this user can read.
+    /// Creates an empty temporary file that only this user can read.
     pub fn file(to: &Path) -> anyhow::Result<(Partial, File)> {
         Partial::new(to, |path| OpenOptions::new().write(true).create_new(true).mode(0o600).open(path))
     }
 
-    /// A symbolic link.
     pub fn link(target: &OsStr, to: &Path) -> anyhow::Result<Partial> {
         Ok(Partial::new(to, |path| std::os::unix::fs::symlink(target, path))?.0)
     }
 
-    /// The temporary name.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Replaces the contents of the file that has the final name, which keeps its owner, mode, attributes and other
-    /// names; else like `rename`. `file` is the one with the temporary name.
+    /// Replaces the destination's contents, but keeps its owner, mode, attributes and hard links. Acts like
+    /// `rename` if the destination is no regular file. `file` is the open temporary file.
     pub fn replace(self, file: File) -> anyhow::Result<()> {
         let old = match self.to.symlink_metadata() {
             Ok(old) if old.is_file() => old,
             _ => return Ok(self.rename()?),
         };
-        // This leaves the old contents in place until the new ones are complete.
+        // Prefer an atomic rename, unless it would lose hard links, extended attributes or the owner.
         if old.nlink() == 1 && flistxattr_query(&file).ok() == listxattr_query(&self.to).ok() {
             let owner = (Uid::from_raw(old.uid()), Gid::from_raw(old.gid()));
             let set_id = if geteuid().is_root() { 0 } else { SET_ID_BITS };
@@ -126,7 +123,7 @@ impl Partial {
         let to = OpenOptions::new().write(true).open(&self.to)?;
         let parts = data_ranges(&from, len);
         if let Err(error) = reserve(&to, &parts) {
-            // This gives back what was reserved beyond the end.
+            // Release the space that was preallocated beyond the end of the file.
             to.set_len(to.metadata()?.len())?;
             return Err(error.into());
         }
@@ -135,17 +132,18 @@ impl Partial {
             let whole = printable_path(&whole);
             return Err(error).context(format!("{to} has only a part of its new contents; {whole} has all"));
         }
-        // Only its owner can do this. Another user's next `get --update` fetches the file again.
+        // Only the file's owner may set its time. For other users, the next `get --update` fetches the file
+        // again.
         let _ = to.set_times(FileTimes::new().set_modified(file.metadata()?.modified()?));
         Ok(())
     }
 
-    /// Gives it the final name, and replaces what has that name.
+    /// Renames the temporary file to its destination, replacing any existing file.
     pub fn rename(self) -> io::Result<()> {
         self.path.persist(self.to).map_err(|failed| failed.error)
     }
 
-    /// Gives it the final name, unless that exists: then returns false.
+    /// Renames the temporary file to its destination. Returns `false` if the destination exists.
     pub fn rename_if_free(self) -> io::Result<bool> {
         match self.path.persist_noclobber(&self.to) {
             Ok(()) => Ok(true),
@@ -156,7 +154,7 @@ impl Partial {
     }
 }
 
-/// Makes sure that there is space for data in these parts of a file. Its contents stay. Not every file system can do it.
+/// Preallocates these ranges without changing the file's contents, if the file system supports that.
 fn reserve(file: &File, parts: &[Range<u64>]) -> rustix::io::Result<()> {
     for part in parts.iter().filter(|part| !part.is_empty()) {
         match fallocate(file, FallocateFlags::KEEP_SIZE, part.start, part.end - part.start) {
@@ -167,7 +165,7 @@ fn reserve(file: &File, parts: &[Range<u64>]) -> rustix::io::Result<()> {
     Ok(())
 }
 
-/// Gives a file the contents of another one, which has data in `parts` and is `len` bytes long.
+/// Overwrites `to` in place with `from`, which is `len` bytes long and has holes outside `parts`.
 fn overwrite(from: &File, to: &File, parts: Vec<Range<u64>>, len: u64) -> io::Result<()> {
     let copy = |part: Range<u64>| {
         let (mut from, mut to) = (from, to);

@@ -1,5 +1,4 @@
-//! How much a command will copy, and whether quotas and disks have room for it. What does not fit is refused before
-//! any data is sent.
+//! Checks that a copy fits into quotas and free disk space, before any data is sent.
 
 use crate::support::output::{format_bytes, printable};
 use crate::support::paths::parent;
@@ -10,17 +9,16 @@ use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-/// Less is not checked: it takes longer to ask than to send it.
+/// Smaller copies are not checked, since the check would take longer than the copy.
 const CHECKED_BYTES: u64 = 1024 * 1024;
 /// The unit of `st_blocks`, in bytes.
 const BLOCK_BYTES: u64 = 512;
 
-/// The size of files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Size {
-    /// Their lengths, which quotas count.
+    /// Total length of the files, as counted by quotas.
     pub length: u64,
-    /// Their data without holes, which takes space.
+    /// Total bytes without holes, which need disk space.
     pub data: u64,
 }
 
@@ -33,8 +31,8 @@ impl Size {
     }
 }
 
-/// The size of a local file, or of all files below a local directory. It leaves out what cannot be read, since the
-/// copy reports that, and what `put` leaves out.
+/// The size of a local file or tree. Omits unreadable entries, which the copy reports, and directories of
+/// running clusters, which `put` skips.
 pub fn size_of(path: &Path) -> Size {
     let mut size = Size::default();
     let Ok(meta) = std::fs::metadata(path) else { return size };
@@ -53,13 +51,14 @@ pub fn size_of(path: &Path) -> Size {
     size
 }
 
-/// Refuses to copy `what` to a path if a quota or the disks have no room for it.
+/// Refuses to copy `what` to a path if a quota or the disks have no space for it.
 pub async fn check(client: &Client, to: &[u8], what: &str, size: Size) -> anyhow::Result<()> {
     if size.length < CHECKED_BYTES {
         return Ok(());
     }
     let above = std::iter::successors(Some(to), |at| (*at != b"/").then(|| parent(at)));
-    // A limited client cannot ask for all of them, and the path itself may be new.
+    // Ignore errors: a client limited to a directory cannot query all ancestors, and the target may not exist
+    // yet.
     let usages = above.map(|dir| async move { Some((dir, client.usage(dir).await.ok()?)) });
     let usages: Vec<(&[u8], Usage)> = futures::future::join_all(usages).await.into_iter().flatten().collect();
     let replaced = usages.first().filter(|(at, _)| *at == to).map_or(0, |(_, usage)| usage.bytes);
@@ -73,10 +72,11 @@ pub async fn check(client: &Client, to: &[u8], what: &str, size: Size) -> anyhow
         }
     }
     let Some((dir, _)) = usages.first() else { return Ok(()) };
-    // Masters of an earlier build do not say it.
+    // Older masters do not report free space.
     let Ok(Some(space)) = client.space(dir).await else { return Ok(()) };
-    // If no chunk can be placed at all, the first write says why.
-    // A quota counts more than the files, and then its limit is the total. The masters judge that when the data comes.
+    // Refuse only if the disks are the limit. A total of 0 means that no chunk can be placed, and the first
+    // write says why. A total equal to a quota means that the quota, which counts more than files, is the
+    // limit; the masters enforce it on write.
     let is_of_quota = usages.iter().any(|(_, usage)| usage.quota.bytes == Some(space.total));
     let is_of_disks = space.total > 0 && space.free < least && !is_of_quota;
     if is_of_disks
@@ -88,8 +88,8 @@ pub async fn check(client: &Client, to: &[u8], what: &str, size: Size) -> anyhow
     Ok(())
 }
 
-/// Whether disks cannot take this much data now, if the target has `replaced` bytes already: those are skipped, or their
-/// space becomes free when it is needed.
+/// Whether `data` bytes exceed the free space. The `replaced` bytes at the target count as free, since they
+/// are skipped or reclaimed on demand.
 fn is_short(space: Space, replaced: u64, data: u64) -> bool {
     data > space.free.saturating_add(replaced)
 }

@@ -34,7 +34,6 @@ const WRITE_BYTES: usize = 256 * 1024;
 /// Where fetched files go.
 enum Target {
     Stdout,
-    /// A local path.
     Path(PathBuf),
     /// A local directory that exists.
     Into(PathBuf),
@@ -78,7 +77,7 @@ pub async fn get(client: Client, options: CopyOptions, paths: &[OsString], json:
     total.done(json, matches!(target, Target::Stdout))
 }
 
-/// How many bytes the sources have together; none if the masters do not say it, as for the list of snapshots.
+/// The total size of the sources. `None` if the masters do not report it, as for a `.snapshot` directory.
 async fn bytes_of(client: &Client, sources: &[OsString]) -> Option<u64> {
     let mut bytes = 0u64;
     for source in sources {
@@ -91,14 +90,14 @@ async fn bytes_of(client: &Client, sources: &[OsString]) -> Option<u64> {
     Some(bytes)
 }
 
-/// Whether a symbolic link leads to nothing in the cluster, as links to places outside do. False if the
-/// masters did not answer.
+/// Whether the error means a dangling symbolic link, such as a link out of the cluster. False if the masters
+/// did not reply.
 fn leads_nowhere(error: &anyhow::Error) -> bool {
     let code = error.downcast_ref::<client::Error>().map(client::Error::code);
     code.is_none_or(|code| matches!(code, Some(Code::NotFound | Code::NotADirectory | Code::BadName)))
 }
 
-/// Fetches what a user named. As `cp` does, it follows a symbolic link, but fetches it as a link with
+/// Fetches one source of the command line. As `cp` does, it follows a symbolic link, but fetches it as a link with
 /// `recursive`, or if it leads to no file in Cairn.
 async fn get_source(
     client: &Client,
@@ -200,7 +199,7 @@ async fn get_tree(
         }
     }
     total.all(&mut under_way).await?;
-    // This comes last, since each file fetched into a directory changes the directory's times.
+    // Set directory attributes last, since each file fetched into a directory changes the directory's times.
     for (dir, attr) in made.into_iter().rev() {
         let done = File::open(&dir).and_then(|open| keep_attributes(&open, &attr));
         let about = || format!("set the mode and time of {}", printable_path(&dir));

@@ -3,16 +3,16 @@
 use std::future::Future;
 use tokio::task::JoinSet;
 
-/// Maximum of files in progress ...
+/// Maximum number of files in progress.
 const FILES_MAX: usize = 16;
-/// ... and of small files: they cost less if they wait for disks together. Files count as small while all
-/// files in progress have at most this many bytes together.
+/// A higher limit for small files, which gain from overlapping their disk waits. Applies while the files in
+/// progress total at most `SMALL_BYTES`.
 const SMALL_MAX: usize = 64;
 const SMALL_BYTES: u64 = 16 * 1024 * 1024;
 
 /// Files of a tree that are in progress, and their results.
 pub struct ParallelFiles<T> {
-    /// Each with the size of its file in bytes.
+    /// Each task returns its file's size in bytes, and its result.
     tasks: JoinSet<(u64, anyhow::Result<T>)>,
     bytes: u64,
 }
@@ -28,7 +28,7 @@ impl<T: Send + 'static> ParallelFiles<T> {
         files >= SMALL_MAX || files >= FILES_MAX && self.bytes > SMALL_BYTES
     }
 
-    /// Starts with a file of this size.
+    /// Spawns the transfer of a file of `bytes` bytes.
     pub fn begin(&mut self, bytes: u64, file: impl Future<Output = anyhow::Result<T>> + Send + 'static) {
         self.bytes += bytes;
         self.tasks.spawn(async move { (bytes, file.await) });

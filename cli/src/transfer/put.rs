@@ -47,7 +47,7 @@ pub async fn put(client: Client, options: CopyOptions, paths: &[OsString], json:
     total.done(json, false)
 }
 
-/// The size of a source; none if only its end shows it.
+/// The size of a source. `None` for a stream, whose size is unknown in advance.
 fn local_size(source: &OsStr, options: CopyOptions) -> Option<Size> {
     match std::fs::metadata(source) {
         _ if is_stdin(source) => None,
@@ -99,7 +99,7 @@ async fn put_source(
     total.count(put_file(client, local, &target, total.bar.clone()).await)
 }
 
-/// The name that a source gets in a target directory; none if it stands for its contents.
+/// The name that a source gets in a target directory. Empty for `DIR/.`, which means the contents.
 fn name_of(source: &OsStr) -> Vec<u8> {
     let name = Path::new(source).file_name().unwrap_or_default();
     name_in_target(source, name.as_bytes()).to_vec()
@@ -163,15 +163,16 @@ async fn put_tree(
         }
     }
     total.all(&mut under_way).await?;
-    // This comes last, since each file stored in a directory changes the directory's times.
+    // Set directory times last, since each file stored in a directory changes the directory's times.
     for (dir, to) in made.into_iter().rev() {
         total.failures.ok_or_print(end_directory(client, &dir, &to).await)?;
     }
     Ok(())
 }
 
-/// Lists a local directory, and makes the one in the cluster. Returns whether that is new: an existing one keeps its
-/// mode. A new one gets the mode before its first file, so that nobody can read more than in the original.
+/// Lists a local directory, and creates its counterpart in the cluster. Returns whether the counterpart is
+/// new; an existing directory keeps its mode. The mode is set at creation, so that files are never more
+/// exposed than in the original.
 async fn begin_directory(client: &Client, dir: &Path, to: &[u8]) -> anyhow::Result<(std::fs::ReadDir, bool)> {
     let about = || format!("read {}", printable_path(dir));
     let listing = std::fs::read_dir(dir).with_context(about)?;
@@ -219,10 +220,9 @@ async fn put_file(client: &Client, local: &Path, to: &[u8], bar: ProgressBar) ->
     Ok(bytes)
 }
 
-/// A part of a file.
 enum Block {
     Data(Bytes),
-    /// So many zeros that take no space.
+    /// A hole of this many bytes.
     Hole(u64),
 }
 
@@ -283,9 +283,9 @@ fn read_file(mut file: File, len: u64, send: &Blocks) {
     }
 }
 
-/// Sends all data of a reader, probably `len` bytes. Returns whether that was possible.
+/// Sends all data of `reader` in blocks; `len` is a size hint. Returns `false` if reading or sending failed.
 fn read_blocks(reader: &mut impl Read, len: u64, send: &Blocks) -> bool {
-    // One byte more than expected, so that the first block shows the end.
+    // Read one byte more than expected, so that a short first block reveals the end of the file.
     let mut size = len.saturating_add(1).min(WRITE_BYTES_MAX as u64) as usize;
     loop {
         let mut block = BytesMut::zeroed(size);

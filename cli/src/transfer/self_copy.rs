@@ -13,7 +13,8 @@ pub fn is_running_cluster(dir: &Path) -> bool {
     matches!(ops::cluster::running_pid(dir), Ok(Some(_)))
 }
 
-/// Refuses to store a local directory at a path that lies within the same directory, and that of a running cluster.
+/// Refuses to store a directory inside itself through a mount, or to store the directory of a running
+/// cluster.
 pub async fn refuse_put(client: &Client, from: &Path, to: &[u8]) -> anyhow::Result<()> {
     if is_running_cluster(from) {
         let from = printable_path(from);

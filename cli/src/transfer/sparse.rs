@@ -18,7 +18,7 @@ pub fn data_ranges(file: &File, len: u64) -> Vec<Range<u64>> {
         let start = match seek(file, SeekFrom::Data(at)) {
             Ok(start) => start.min(len),
             Err(Errno::NXIO) => len,
-            // It is no regular file, or the file system does not know.
+            // Not a regular file, or the file system does not support `SEEK_DATA`.
             Err(_) => return vec![whole],
         };
         if start - kept >= HOLE_BYTES_MIN {
@@ -54,7 +54,7 @@ mod tests {
         let ranges = data_ranges(&file, 20 * MIB);
         assert_eq!(ranges.iter().map(|r| r.start).collect::<Vec<_>>(), [4 * MIB, 10 * MIB]);
         assert!(ranges[0].end >= 4 * MIB + 304_096 && ranges[0].end < 5 * MIB, "{ranges:?}");
-        // A short one at the end.
+        // A short hole at the end counts as data.
         file.set_len(10 * MIB + 8192).unwrap();
         assert_eq!(data_ranges(&file, 10 * MIB + 8192).last().unwrap().end, 10 * MIB + 8192);
         assert_eq!(data_ranges(&file, 0).len(), 1);

@@ -1,4 +1,5 @@
-//! The audit of a coded chunk. Each store reads its own strip against the checksums, and the parity must match the data.
+//! The audit of an erasure-coded chunk. Each store verifies its strip's checksums, and the parity must match
+//! the data.
 
 use super::{Compared, Comparison, Places, ReadThrottle};
 use crate::admin::strips::strip_bytes;
@@ -17,26 +18,26 @@ pub(super) struct WrongParity {
     config: ChunkConfig,
     /// Offset of the range in the strips, in bytes.
     at: u64,
-    /// The stores with such parity.
+    /// The stores whose parity strips do not match the data strips.
     stores: Vec<StoreId>,
-    /// The stores with the wrong strips, which may have data or parity. There are none if too many are wrong to tell.
+    /// The stores whose strips (data or parity) are wrong. Empty if too many are wrong to identify them.
     wrong: Vec<StoreId>,
 }
 
-/// What has become of a wrong strip.
+/// Whether the rebuild of a wrong strip has started.
 #[derive(Clone, Copy)]
 pub(super) enum Mending {
-    /// The masters were not asked to rebuild it.
+    /// No rebuild was requested.
     NotAsked,
-    /// They cannot begin now.
+    /// The masters are busy with other rebuilds.
     Postponed,
-    /// They rebuild the strip on this store.
+    /// The masters are rebuilding the strip on this store.
     Begun(StoreId),
 }
 
 impl WrongParity {
-    /// Has one wrong strip rebuilt. That changes the chunk's epoch, so a second one has to wait for the next audit. The new
-    /// strip must match the checksum from its conversion.
+    /// Requests the rebuild of one wrong strip. This changes the chunk's epoch, so further strips must wait
+    /// for the next audit. The rebuilt strip must match the checksum recorded when the chunk was encoded.
     pub async fn mend(&self, client: &Client) -> Result<Mending, Error> {
         let Some(store) = self.wrong.first().copied() else { return Ok(Mending::NotAsked) };
         match client.condemn(self.config.handle, self.config.epoch, store).await {
@@ -71,14 +72,14 @@ impl WrongParity {
     }
 }
 
-/// Reads the same range of all strips at a time. The first finding ends that: the rebuild of a damaged strip begins a new
-/// epoch, in which the other stores refuse these reads.
+/// Checks all strips, range by range. Stops at the first error, because the rebuild of a damaged strip begins
+/// a new epoch, in which the other stores refuse these reads.
 pub(super) async fn check_once(
     client: &Client,
     (code, config): (ErasureCode, &ChunkConfig),
     pace: &ReadThrottle,
 ) -> Result<Comparison, Error> {
-    // A store without its strip does not know the length.
+    // Query all stores, because a store that has lost its strip does not know the chunk's length.
     let views = config.members.iter().map(|store| Box::pin(client.replica(config, *store)));
     let (view, _) = select_ok(views).await?;
     let (strip_bytes, mut damaged) = (strip_bytes(code, &view), vec![]);
@@ -98,7 +99,7 @@ pub(super) async fn check_once(
         if row.iter().any(|part| part.len() as u64 != len) {
             return Err(Error::Unexpected("read of a strip"));
         }
-        // Each block is coded alone, so these ranges are the strips of a shorter chunk.
+        // Blocks are encoded independently, so these ranges can be treated as the strips of a shorter chunk.
         let expected = strips_of(code, &row[..code.data()].concat());
         let stores = stores_where(config, |position| expected[position] != row[position]);
         if !stores.is_empty() {

@@ -7,7 +7,7 @@ use common::ChunkHandle;
 use common::wire::client_master::SNAPSHOT_DIR;
 use std::collections::HashSet;
 
-/// The place of a path in that order.
+/// Sort key of a path in the audit's order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Place {
     is_in_snapshot: bool,
@@ -21,27 +21,28 @@ impl Place {
         Place { is_in_snapshot: names.iter().any(|name| name == SNAPSHOT_DIR), names }
     }
 
-    /// Whether this is the other place, or a directory above it.
+    /// Whether this path equals `other` or is an ancestor of it.
     fn leads_to(&self, other: &Place) -> bool {
         self.is_in_snapshot == other.is_in_snapshot && other.names.starts_with(&self.names)
     }
 }
 
-/// A file, with the chunks that no earlier file had.
+/// A file to audit, without the chunks that were already checked as part of another file.
 pub(super) struct AuditedFile {
     pub path: Vec<u8>,
     pub chunks: Vec<ChunkHandle>,
 }
 
-/// The files that are left.
+/// Iterates over the files that remain to be audited.
 pub(super) struct Files<'a> {
     client: &'a Client,
     from: Place,
-    /// The next one is the last.
+    /// Stack of the entries still to visit.
     entries: Vec<(Vec<u8>, Attr)>,
-    /// The paths in snapshots that follow these, in the same order.
+    /// Stack of the snapshot paths to visit after `entries`.
     snapshots: Vec<Vec<u8>>,
-    /// The chunks so far, if there are snapshots. These share most chunks with the live files, and with each other.
+    /// Chunks already visited. Tracked only if there are snapshots, which share most chunks with the live
+    /// files and with each other.
     seen: Option<HashSet<ChunkHandle>>,
 }
 
@@ -67,7 +68,7 @@ impl<'a> Files<'a> {
         Ok(Files { client, from: from.map(Place::of).unwrap_or_default(), entries, snapshots, seen })
     }
 
-    /// The next file. Those of snapshots are left out if they have no chunk of their own.
+    /// Returns the next file. Skips files in snapshots whose chunks have all been visited.
     pub async fn next(&mut self) -> Result<Option<AuditedFile>, Error> {
         loop {
             let visited = if let Some((path, attr)) = self.entries.pop() {

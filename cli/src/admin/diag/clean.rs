@@ -1,17 +1,16 @@
-//! Removes secrets and names of files from text that is passed on to others.
+//! Redacts secrets and file names in the text of a support archive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-/// Hexadecimal texts of this length and more can be keys. Ids and random numbers of directories are shorter.
+/// Hex strings of at least this length may be keys. Ids and the UUIDs of data directories are shorter.
 const KEY_DIGITS: usize = 40;
-/// The text that replaces a secret or name.
 const REMOVED: &str = "(removed)";
 
-/// Removes names of files. It keeps directories of this machine, in which servers have their data.
+/// Redacts file names, except for the servers' local directories.
 #[derive(Default)]
 pub struct NameCleaner {
-    /// Directories of this machine.
+    /// Local directories, whose paths are not redacted.
     pub local: Vec<String>,
     /// The ids of files by their paths, as far as they are known.
     pub ids: BTreeMap<String, String>,
@@ -37,7 +36,7 @@ pub fn without_secrets(text: &str) -> String {
     out + rest
 }
 
-/// The next place from `from` on where a path begins: `/a`, or `@f7/a`.
+/// The offset of the next path (`/a` or `@f7/a`) at or after `from`.
 fn next_path(line: &str, from: usize) -> Option<usize> {
     let begins = |at: &usize| {
         let before = line[..*at].chars().next_back();
@@ -97,8 +96,8 @@ fn without_byte_lists(line: &str) -> String {
 }
 
 impl NameCleaner {
-    /// The text without names. A path in quotes is replaced by the id of its file, if that is known. Names can
-    /// contain spaces, so a line ends where any other path begins.
+    /// Redacts all paths. A quoted path is replaced by its file id, if known. An unquoted path may contain
+    /// spaces, so the rest of its line is removed.
     pub fn clean(&self, text: &str) -> String {
         text.lines().map(|line| self.clean_line(&without_byte_lists(line)) + "\n").collect()
     }

@@ -6,7 +6,7 @@ use common_net::files::conns_max;
 use std::io::ErrorKind;
 use std::time::Duration;
 
-/// Locked memory that the kernel may count for the ring of one store, in bytes.
+/// Locked memory that the kernel may count for the io_uring of one store, in bytes.
 const RING_BYTES: u64 = 128 * 1024;
 /// A disk cannot make a write durable faster than this.
 const TOO_FAST: Duration = Duration::from_micros(5);
@@ -17,7 +17,6 @@ const MASTER_BYTES_MIN: u64 = 1 << 30;
 /// Smaller differences between clocks are ignored, in nanoseconds.
 const CLOCK_OFF_NS: i64 = 1_000_000_000;
 
-/// How serious a finding is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
     /// Nothing needs to be done.
@@ -42,7 +41,6 @@ impl Level {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     pub level: Level,
-    /// The kind of check.
     pub check: &'static str,
     /// The checked directory, address or file; empty for the whole machine.
     pub about: String,
@@ -69,7 +67,7 @@ impl Finding {
         Finding::new(Level::Error, check, found, remedy)
     }
 
-    /// The same finding about one directory, address or file.
+    /// Sets the directory, address or file that the finding refers to.
     pub fn about(self, about: impl ToString) -> Finding {
         Finding { about: about.to_string(), ..self }
     }
@@ -102,7 +100,7 @@ pub fn kernel(release: &str) -> Finding {
     }
 }
 
-/// `refused` is the error with which the kernel refused a ring.
+/// Rates io_uring support. `refused` is the error from setting up a ring, if any.
 pub fn io_uring(refused: Option<&std::io::Error>) -> Finding {
     let Some(error) = refused else { return Finding::ok("io_uring", "allowed") };
     let remedy = match error.kind() {
@@ -113,7 +111,7 @@ pub fn io_uring(refused: Option<&std::io::Error>) -> Finding {
             "set `sysctl kernel.io_uring_disabled=0`; in a container, also allow io_uring_setup, io_uring_enter and \
              io_uring_register in its seccomp profile"
         }
-        // The kernel has rings, but not the options that stores choose.
+        // The kernel has io_uring, but not the setup flags that stores use.
         ErrorKind::InvalidInput => "install Linux 5.19 or later",
         _ => "use a kernel with io_uring (CONFIG_IO_URING)",
     };
@@ -186,7 +184,7 @@ impl WriteTimes {
         WriteTimes { sorted: times }
     }
 
-    /// The time within which so many of 100 writes were durable.
+    /// The write latency at this percentile.
     fn percentile(&self, percent: usize) -> Duration {
         let rank = (self.sorted.len() * percent).div_ceil(100);
         self.sorted.get(rank.saturating_sub(1)).copied().unwrap_or_default()
@@ -236,8 +234,8 @@ pub fn space(role: Role, free: u64, total: u64) -> Finding {
     Finding::new(level, "space", found, remedy)
 }
 
-/// `before` and `after` are this machine's time when a master was asked and when it had answered, and `theirs` is the
-/// time in its answer; in nanoseconds since 1970.
+/// Rates the skew of a master's clock. `before` and `after` are the local times of request and reply, and
+/// `theirs` is the master's time in the reply, all in nanoseconds since 1970.
 pub fn clock((before, after): (i64, i64), theirs: i64) -> Finding {
     let behind = if theirs < before { before - theirs } else { (after - theirs).min(0) };
     if behind.abs() < CLOCK_OFF_NS {
@@ -249,7 +247,7 @@ pub fn clock((before, after): (i64, i64), theirs: i64) -> Finding {
     Finding::warning("clock", found, "start an NTP client on both machines; `timedatectl` shows its state")
 }
 
-/// The attempt to connect to another server.
+/// Rates the result of connecting to another server.
 pub fn port(refused: Option<&std::io::Error>) -> Finding {
     match refused {
         None => Finding::ok("port", "reachable"),
@@ -266,7 +264,7 @@ pub fn port(refused: Option<&std::io::Error>) -> Finding {
     }
 }
 
-/// The attempt to listen at the address of a server of this machine.
+/// Rates the result of binding the address of a local server.
 pub fn own_port(refused: Option<&std::io::Error>) -> Finding {
     match refused {
         None => Finding::ok("own port", "free"),

@@ -8,7 +8,7 @@ use std::path::Path;
 
 const ID: &str = "AWS_ACCESS_KEY_ID";
 const SECRET: &str = "AWS_SECRET_ACCESS_KEY";
-/// No more of a file is read.
+/// At most this many bytes of a key file are read.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 
 /// An access key ID with its secret access key.
@@ -18,13 +18,13 @@ pub struct Pair {
 }
 
 impl Pair {
-    /// A new one. It has the usual lengths, which some programs insist on, and needs no escaping in URLs.
+    /// Generates a key pair with the lengths of AWS keys, which some programs require. No character needs
+    /// escaping in URLs.
     pub fn random() -> Pair {
         let text = |len| Alphanumeric.sample_string(&mut rand::rng(), len);
         Pair { id: format!("CRN{}", text(17).to_ascii_uppercase()), secret: text(40) }
     }
 
-    /// The one in a file.
     pub fn read(path: &Path) -> anyhow::Result<Pair> {
         Pair::parse(&read(path)?).with_context(|| path.display().to_string())
     }
@@ -39,13 +39,12 @@ impl Pair {
         Ok(Pair { id: value(ID)?, secret: value(SECRET)? })
     }
 
-    /// The lines of its file.
+    /// The key pair as `export` lines for a shell.
     pub fn text(&self) -> String {
         line(ID, &self.id) + &line(SECRET, &self.secret)
     }
 }
 
-/// The text of a file.
 pub fn read(path: &Path) -> anyhow::Result<String> {
     let mut text = String::new();
     let read = std::fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_string(&mut text));
@@ -64,7 +63,7 @@ fn profile(text: &str) -> anyhow::Result<Option<Vec<&str>>> {
     let mut profiles: Vec<(&str, Vec<&str>)> = vec![];
     for line in text.lines().map(str::trim) {
         let name = line.strip_prefix('[').and_then(|line| line.split_once(']')).map(|(name, _)| name);
-        // In a script, a space follows the bracket.
+        // `[ ` and `[[` begin a test in a shell script, not a profile.
         match (name.filter(|name| !name.starts_with([' ', '['])), profiles.last_mut()) {
             (Some(name), _) => profiles.push((name, vec![])),
             (None, Some((_, lines))) => lines.push(line),
@@ -89,13 +88,13 @@ fn setting_of(lines: &[&str], name: &str) -> Option<String> {
     Some(value.trim().to_owned()).filter(|value| !value.is_empty())
 }
 
-/// The value that the last assignment to a variable gives it, unless only a shell could compute that.
+/// The value last assigned to the variable `name`. `None` if it needs shell expansion.
 pub fn value_of(text: &str, name: &str) -> Option<String> {
     let (_, value) = text.lines().flat_map(assignments).rfind(|(known, _)| *known == name)?;
     value.filter(|value| !value.is_empty())
 }
 
-/// The assignments at the beginning of a line. They end after one whose value cannot be read.
+/// Parses the assignments at the beginning of a line. Stops after the first value that cannot be parsed.
 fn assignments(line: &str) -> Vec<(&str, Option<String>)> {
     let (mut found, mut rest) = (vec![], line.trim_end());
     loop {

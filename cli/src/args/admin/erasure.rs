@@ -6,9 +6,7 @@ use common::ErasureCode;
 /// How the cold files below a directory are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Erasure {
-    /// As replicas.
     Off,
-    /// As the strips of this code.
     Code(ErasureCode),
 }
 
@@ -19,7 +17,7 @@ pub fn erasure(text: &str) -> Result<Erasure, String> {
     }
 }
 
-/// A whole number of seconds, minutes, hours or days, in milliseconds. Only 0 needs no unit.
+/// Parses a duration such as `90s` or `7d` into milliseconds. Only 0 needs no unit.
 pub fn time_ms(text: &str) -> Result<u64, String> {
     let unit = text.trim_start_matches(|c: char| c.is_ascii_digit());
     let number = text[..text.len() - unit.len()].parse::<u64>().ok();

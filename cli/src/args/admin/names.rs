@@ -1,19 +1,19 @@
-//! The ways in which administrators name servers, stores, counts and moments.
+//! Parsers for server names, store names, counts and points in time.
 
 use super::erasure::time_ms;
 use crate::args::store_id;
 use chrono::{Local, NaiveDateTime, NaiveTime, TimeDelta, TimeZone};
 use common::{ServerId, StoreId};
 
-/// A chunkserver.
+/// A chunkserver as named on the command line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ServerName {
     Id(ServerId),
-    /// The name or the address of its machine.
+    /// The host name or IP address of the chunkserver.
     Host(String),
 }
 
-/// One store, or several.
+/// A store, or all stores of a chunkserver, as named on the command line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StoreName {
     Store(StoreId),
@@ -25,7 +25,7 @@ fn server_id(text: &str) -> Option<ServerId> {
     text.strip_prefix("cs").unwrap_or(&text).parse().ok().map(ServerId)
 }
 
-/// `cs2`, `2`, or a host.
+/// Parses `cs2`, `2`, or a host name.
 pub fn server_name(text: &str) -> Result<ServerName, String> {
     match server_id(text) {
         None if text.is_empty() => Err("a server is named as `admin servers` shows it: cs2".into()),
@@ -33,13 +33,13 @@ pub fn server_name(text: &str) -> Result<ServerName, String> {
     }
 }
 
-/// `s3`, `3`, or `cs2`.
+/// Parses a store (`s3`, `3`) or a chunkserver (`cs2`).
 pub fn store_name(text: &str) -> Result<StoreName, String> {
     let store = store_id(text).map(|id| StoreName::Store(StoreId(id)));
     store.or_else(|why| server_id(text).map(StoreName::AllOf).ok_or(why))
 }
 
-/// A number of things: `5000`, `200k` or `1M`.
+/// Parses a count such as `5000`, `200k` or `1M`.
 pub fn count(text: &str) -> Result<u64, String> {
     let digits = text.trim_end_matches(char::is_alphabetic);
     let power = ["", "k", "m", "g"].iter().position(|unit| unit.eq_ignore_ascii_case(&text[digits.len()..]));
@@ -47,7 +47,8 @@ pub fn count(text: &str) -> Result<u64, String> {
     count.ok_or_else(|| "a count is a whole number, such as 5000, 200k or 1M".into())
 }
 
-/// An age, a local date with or without a time, or a time within the last day, in nanoseconds since 1970.
+/// Parses `--since` into nanoseconds since 1970. Accepts an age, a local date with an optional time, or a
+/// time within the last day.
 pub fn since_ns(text: &str) -> Result<i64, String> {
     if let Ok(ms) = time_ms(text) {
         let ns = i64::try_from(ms).unwrap_or(i64::MAX).saturating_mul(1_000_000);

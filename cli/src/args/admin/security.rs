@@ -156,7 +156,7 @@ pub struct NewClient {
 pub const DAY_MS: u64 = 24 * 3600 * 1000;
 
 impl NewClient {
-    /// How long its access lasts, in milliseconds.
+    /// The lifetime of the client's access. `None` if unlimited.
     pub fn ms(&self) -> Option<u64> {
         self.days.map(|days| u64::from(days) * DAY_MS)
     }

@@ -65,7 +65,8 @@ fn address(text: &str) -> Result<SocketAddr, String> {
     text.parse().map_err(|_| format!("needs an IP address with a port, such as {DEFAULT_ADDRESS}"))
 }
 
-/// The address of the gateway of `cairn up`, which has no certificate for HTTPS.
+/// Parses the address of `cairn up --s3`. It must be loopback, since this gateway has no certificate for
+/// HTTPS.
 pub(super) fn loopback_address(text: &str) -> Result<SocketAddr, String> {
     match address(text)? {
         addr if addr.ip().is_loopback() => Ok(addr),
@@ -73,7 +74,7 @@ pub(super) fn loopback_address(text: &str) -> Result<SocketAddr, String> {
     }
 }
 
-/// An origin as browsers write it.
+/// Parses a CORS origin, and normalizes it to the form that browsers send.
 fn origin(text: &str) -> Result<String, &'static str> {
     let text = text.strip_suffix('/').unwrap_or(text).to_ascii_lowercase();
     let is_made_of = |part: &str, marks: &str| {

@@ -173,7 +173,7 @@ pub enum BenchCommand {
     All,
 }
 
-/// A record or small file is one write.
+/// A record or small file must fit into a single write.
 const RECORD_BYTES_MAX: i64 = common::limits::WRITE_BYTES_MAX as i64;
 
 /// How the load comes.
@@ -202,7 +202,7 @@ pub struct Blocks {
     bytes: u32,
 }
 
-/// More than a rate of operations that anything could reach.
+/// Upper bound for `--rate`, in operations per second. No cluster reaches it.
 const RATE_MAX: f64 = 1e7;
 
 fn rate(text: &str) -> Result<f64, String> {
@@ -217,7 +217,7 @@ impl Load {
 }
 
 impl BenchCommand {
-    /// The job and how its load comes; none if it is not a load on a running cluster.
+    /// The benchmark job and its load parameters. `None` for benchmarks that do not use a running cluster.
     pub fn job(&self) -> Option<(Job, LoadPlan)> {
         let whole = |clients: &u32| LoadPlan { clients: *clients, seconds: 0, rate: None };
         Some(match self {

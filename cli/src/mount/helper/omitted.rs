@@ -5,7 +5,7 @@
 use crate::mount::options::split;
 use std::path::Path;
 
-/// The options that mount(8) leaves out.
+/// The options that mount(8) does not pass to its helpers.
 const OMITTED: [&str; 2] = ["suid", "dev"];
 
 /// The options of mount(8) that take a value: the letter, if there is one, and the name.
@@ -24,12 +24,12 @@ const WITH_VALUE: [(Option<char>, &str); 12] = [
     (None, "options-source"),
 ];
 
-/// What the command line of mount(8) says.
+/// The relevant parts of mount(8)'s command line.
 #[derive(Debug, Default)]
 struct Call {
     lists: Vec<String>,
     fstab: Option<String>,
-    /// How many of source and mount point it names. With both, mount(8) does not read fstab.
+    /// Number of operands (source, mount point). With both, mount(8) does not read fstab.
     places: usize,
 }
 
@@ -51,7 +51,7 @@ impl Call {
     }
 }
 
-/// The name of the option in a word, if it takes a value, and the value if the word contains it.
+/// If `word` is an option that takes a value, returns its long name and any value attached to the word.
 fn option_with_value(word: &str) -> Option<(&'static str, Option<&str>)> {
     if let Some(long) = word.strip_prefix("--") {
         let (long, value) = long.split_once('=').map_or((long, None), |(long, value)| (long, Some(value)));
@@ -75,7 +75,7 @@ fn options_in<'a>(fstab: &'a str, source: &str, point: &Path) -> Option<&'a str>
     })
 }
 
-/// The omitted options that these lists ask for, unless mount(8) has passed on the opposite.
+/// The `OMITTED` options that occur in `lists`, unless mount(8) has passed their negation.
 fn asked_for(lists: &[String], passed: &[String]) -> Vec<&'static str> {
     let has =
         |lists: &[String], option: &str| lists.iter().flat_map(|list| split(list)).any(|word| word == option);

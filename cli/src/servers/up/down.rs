@@ -15,7 +15,7 @@ use std::io::IsTerminal;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// The time that a person at a terminal has to cancel. A question would block scripts.
+/// Grace period in which a user at a terminal can cancel. A confirmation prompt would block scripts.
 const CANCEL_WITHIN: Duration = Duration::from_secs(5);
 /// Time limit for the end of all servers.
 const STOPPED_WITHIN: Duration = Duration::from_secs(45);
@@ -45,7 +45,7 @@ pub fn down(dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What the servers of other hosts can no longer do without those in this directory, if anything.
+/// A warning if stopping the servers in `dir` would disrupt the rest of the cluster.
 async fn cost_for_other_hosts(dir: &Path) -> Option<String> {
     let client = host::client(dir)?;
     let own: Vec<u64> = host::masters(dir).iter().map(|config| config.id).collect();
@@ -61,7 +61,8 @@ async fn cost_for_other_hosts(dir: &Path) -> Option<String> {
     cost_of_stores(&stores, &chunkservers.flat_map(|name| host::stores(dir, &name)).collect())
 }
 
-/// `answers` are those of all masters that run, and `own` are the masters of this host.
+/// A warning if stopping this host's masters (`own`) would break the quorum. `answers` has the status of each
+/// running master.
 fn cost_of_masters(answers: &BTreeMap<u64, Status>, own: &[u64]) -> Option<String> {
     let status = common::no_leader::latest(answers)?;
     let is_shared = status.masters.iter().any(|(id, ..)| !own.contains(id));
@@ -81,7 +82,7 @@ fn cost_of_masters(answers: &BTreeMap<u64, Status>, own: &[u64]) -> Option<Strin
     ))
 }
 
-/// The same for stores.
+/// A warning if stopping this host's stores (`own`) would leave too few chunkservers for writes.
 fn cost_of_stores(stores: &[StoreInfo], own: &BTreeSet<StoreId>) -> Option<String> {
     let (here, elsewhere): (Vec<_>, Vec<_>) =
         stores.iter().filter(|store| store.up).partition(|store| own.contains(&store.store));

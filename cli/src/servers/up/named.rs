@@ -22,7 +22,7 @@ pub fn dir_to_start(args: &Up, cluster: Option<&str>) -> anyhow::Result<PathBuf>
         (None, None) => Ok(DEFAULT_DIR.into()),
         (None, Some(named)) => match dir_of(named) {
             Some(dir) => Ok(dir),
-            // A token names the cluster, so no other one can be created.
+            // With a join token, the default directory cannot become a new cluster by mistake.
             None if args.join.is_some() || is_cluster_in(DEFAULT_DIR.as_ref(), named) => {
                 Ok(DEFAULT_DIR.into())
             }
@@ -34,7 +34,8 @@ pub fn dir_to_start(args: &Up, cluster: Option<&str>) -> anyhow::Result<PathBuf>
     }
 }
 
-/// The directory that this name of a cluster stands for. Addresses and the files of other clients have none.
+/// The cluster directory that a `--cluster` value refers to. `None` for addresses and for credential files
+/// kept elsewhere.
 fn dir_of(named: &str) -> Option<PathBuf> {
     let path = Path::new(named);
     let parent = Path::new(".").join(path.parent().unwrap_or(Path::new("")));

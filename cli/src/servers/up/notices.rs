@@ -12,10 +12,10 @@ use std::io::IsTerminal;
 use std::path::Path;
 use std::time::Duration;
 
-/// Names the directories of this machine where the cluster is mounted, before it stops.
+/// Warns about local mounts of a cluster that is about to stop.
 pub fn tell_of_mounts(dir: &Path) {
     let is_own = |source: &str| {
-        // As `mount.cairn` gets it: with a directory of the cluster.
+        // A source from `mount.cairn` can have the form `CLUSTER:/DIRECTORY`.
         let named = Path::new(source.split_once(":/").map_or(source, |(named, _)| named));
         named.is_absolute()
             && named.canonicalize().is_ok_and(|path| path == dir || path.parent() == Some(dir))
@@ -37,7 +37,7 @@ pub fn tell_of_dashboard(dir: &Path) {
     }
 }
 
-/// Says what to do if the directory of this host's master was deleted, but the cluster still counts on that master.
+/// Prints advice if the directory of this host's master was deleted while that master is still a Raft member.
 pub async fn tell_of_lost_master(dir: &Path) {
     if let (Some(credential), Some(config)) = (host::chunkserver_credential(dir), chunkserver_config(dir))
         && let Some(advice) = host::lost_master(&credential, config.bind, None).await
@@ -46,7 +46,6 @@ pub async fn tell_of_lost_master(dir: &Path) {
     }
 }
 
-/// Warns the user about too few chunkservers.
 pub fn warn_of_few_replicas(replicas: Option<u8>, others_join: bool) {
     if others_join {
         print_line(format_args!(
@@ -60,8 +59,8 @@ pub fn warn_of_few_replicas(replicas: Option<u8>, others_join: bool) {
     }
 }
 
-/// Says how other hosts can join, until there are enough masters. Only a terminal may show the token: whoever
-/// reads a log could use it.
+/// Prints how other hosts can join, while the cluster has too few masters. The token is printed only to a
+/// terminal, since any reader of a log could use it.
 pub async fn invite(dir: &Path, client: &Client) {
     let is_closed = client::read_client_file(&dir.join(cluster::CLIENT_FILE))
         .is_ok_and(|file| file.certificate.is_some());
@@ -84,7 +83,7 @@ pub async fn invite(dir: &Path, client: &Client) {
 
 /// The state of the cluster in one line, if the leading master answers at once.
 pub async fn status_line(client: &Client) -> Option<String> {
-    // A leader that was just elected answers the second request only when it has heard from the stores.
+    // A newly elected leader replies to `health` only after the stores' first heartbeats.
     let asked = async { anyhow::Ok((client.status().await?, client.health().await?)) };
     let (s, health) = tokio::time::timeout(Duration::from_millis(500), asked).await.ok()?.ok()?;
     let fewest = health.replicas.iter().find(|c| c.live < c.want);

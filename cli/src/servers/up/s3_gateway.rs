@@ -22,12 +22,12 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
-/// Said if the cluster runs without the gateway that it had before.
+/// Message printed if the cluster starts, but its previously configured gateway does not.
 pub const NO_GATEWAY: &str = "the S3 gateway does not run";
-/// The variables for S3 clients. This file is also where later starts find the address.
+/// The file with environment variables for S3 clients. Later starts read the gateway's address from it.
 const ENV: &str = "gateway/env";
 const CREDENTIAL: &str = "gateway/credential.toml";
-/// It is full of the names of objects, so it has another name than the logs that `cairn admin diag` collects.
+/// The gateway's log contains object names, so it is not called `log.txt`, which `cairn admin diag` collects.
 pub const LOG: &str = "gateway/s3.log";
 const ENDPOINT: &str = "AWS_ENDPOINT_URL";
 /// Gateways accept any region, but many clients need one.
@@ -109,7 +109,7 @@ impl Gateway {
             .arg("--cluster")
             .arg(dir.join(CREDENTIAL))
             .args(["s3", "--listen", &addr.to_string(), "--die-with-parent", &std::process::id().to_string()])
-            // A service that runs `cairn up` is not ready because its gateway is.
+            // The gateway must not report readiness to systemd on behalf of `cairn up`.
             .env_remove("NOTIFY_SOCKET")
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
@@ -127,7 +127,7 @@ impl Gateway {
         }
     }
 
-    /// Whether its process has ended, which it tells the user.
+    /// Whether the gateway's process has exited. Prints a message if so.
     pub fn has_ended(&mut self) -> bool {
         let has_ended = matches!(self.child.try_wait(), Ok(Some(_)));
         if has_ended {
@@ -182,14 +182,14 @@ async fn prepare(dir: &Path, mut addr: SocketAddr, client: &Client) -> anyhow::R
     let endpoint = format!("http://{addr}");
     let others = [(ENDPOINT, endpoint.as_str()), ("AWS_REGION", REGION), ("AWS_DEFAULT_REGION", REGION)];
     let text = others.map(|(name, value)| env_file::line(name, value)).concat() + &pair.text();
-    // A cluster also has to start on a full disk.
+    // Write only after a change, so that the cluster can start on a full disk.
     if env_file::read(&env).ok().as_ref() != Some(&text) {
         write_private(&env, &text)?;
     }
     Ok(addr)
 }
 
-/// Whether the masters accept a credential file. One that has missed a rotation of the authority is removed.
+/// Whether the masters accept a credential file. Removes a client that has missed a rotation of the certificate authority.
 async fn is_accepted(credential: &Path, client: &Client) -> anyhow::Result<bool> {
     let Ok(file) = client::read_client_file(credential) else { return Ok(false) };
     let Ok(Some(own)) = Credential::of(&file) else { return Ok(false) };
@@ -198,9 +198,8 @@ async fn is_accepted(credential: &Path, client: &Client) -> anyhow::Result<bool>
     if !member.is_outdated || !matches!(member.who, Principal::Client(_)) {
         return Ok(true);
     }
-    // Until the rotation ends, the old certificate is valid, and the gateway renews it.
-    // A connection would not tell: masters that have just started accept an authority for a moment although
-    // its rotation has ended.
+    // Until the rotation ends, the old certificate is valid, and the gateway renews it. A test connection
+    // would be unreliable: masters that have just started briefly accept a retired certificate authority.
     let trusted = client.trusted_authorities().await?;
     if own.signer().is_some_and(|signer| trusted.contains(&signer)) {
         return Ok(true);
@@ -209,7 +208,8 @@ async fn is_accepted(credential: &Path, client: &Client) -> anyhow::Result<bool>
     Ok(false)
 }
 
-/// Each host of a cluster can have a gateway, and an interrupted start can leave a client behind.
+/// A client name with a random suffix, since each host can have a gateway, and an interrupted start can leave
+/// a client behind.
 fn unique_name(kind: &str) -> String {
     format!("up-{kind}-{:08x}", rand::random::<u32>())
 }

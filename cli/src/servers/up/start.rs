@@ -86,8 +86,8 @@ pub fn few_replicas(dir: &Path) -> anyhow::Result<Option<u8>> {
     Ok(u8::try_from(chunkservers).ok().filter(|n| *n < REPLICATION_DEFAULT))
 }
 
-/// Tells the masters that the cluster is small on purpose, if the command line has asked for its size, and all of its
-/// servers are in this directory.
+/// Marks a small cluster as intentional, which silences the health warning, if the command line set its size
+/// and all its servers are in this directory.
 pub async fn accept_size(cluster: &Cluster, client: &Client, args: &Up) -> anyhow::Result<()> {
     let chunkservers = cluster.chunkservers()?.len();
     let masters = cluster.names()?.len() - chunkservers;

@@ -1,4 +1,4 @@
-//! Waits until the servers that `cairn up` has started do their work, and gives up at once if they never can.
+//! Waits until the servers started by `cairn up` are ready, and fails early if they never can be.
 
 use crate::servers::host::{self, is_reachable};
 use crate::support::find_cluster::accepts;
@@ -12,16 +12,16 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-/// How long a host waits for the others before its servers count as started.
+/// How long a host waits for other hosts before its servers count as started.
 const OTHERS_WITHIN: Duration = Duration::from_secs(30);
-/// Pause between two looks at the servers.
+/// Interval at which the servers' state is polled.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// Masters that have joined vote when there are this many.
+/// Masters that have joined become voters once the cluster has this many masters.
 const VOTERS_MIN: usize = 3;
-/// Said in place of "cluster is up" if too few other hosts run.
+/// Message printed instead of "cluster is up" if too few other hosts are running.
 pub const WAITS: &str =
     "the servers of this host run, and wait for other hosts: more than half of the masters must run";
-/// Said in place of it if a new server does not work.
+/// Error prefix for a host whose new server failed to start.
 pub const NOT_JOINED: &str = "this host has not joined completely";
 
 /// Refuses a start that cannot succeed, because all masters belong on this machine, and their directories are missing.
@@ -73,14 +73,14 @@ fn tell_of(error: &anyhow::Error) {
     format!("{error:#}").lines().for_each(|line| eprint_line(format_args!("cairn: {line}")));
 }
 
-/// Returns when so many masters of this host have ended or are missing that the others cannot have a majority.
+/// Completes with an error once so many local masters have exited or are missing that no quorum is possible.
 async fn lack_of_majority(
     client: &Client,
     own: &[master::config::Config],
     ended: &RefCell<BTreeSet<String>>,
 ) -> anyhow::Error {
-    // The masters in `initial` were created together, in this directory. One with another address than a loopback
-    // address may have moved to a host that starts later.
+    // The masters in `initial` were created together, in this directory. Only masters with a loopback address
+    // count as missing: any other may have moved to a host that starts later.
     let is_loopback = |addr: &str| addr.parse::<SocketAddr>().is_ok_and(|addr| addr.ip().is_loopback());
     let created = own.iter().flat_map(|config| &config.initial).filter(|master| is_loopback(&master.addr));
     let created = created.map(|master| master.id);
@@ -111,7 +111,7 @@ async fn lack_of_majority(
     }
 }
 
-/// Whether most of the masters that vote are among these.
+/// Whether `is_there` holds for a majority of the voting masters.
 pub fn has_majority(status: &Status, is_there: impl Fn(u64) -> bool) -> bool {
     let voters = || status.masters.iter().filter(|(_, _, votes)| *votes);
     voters().filter(|(id, ..)| is_there(*id)).count() > voters().count() / 2
@@ -121,7 +121,7 @@ pub fn has_majority(status: &Status, is_there: impl Fn(u64) -> bool) -> bool {
 pub struct Newcomers(Vec<String>);
 
 impl Newcomers {
-    /// Finds them, before any server is started.
+    /// Finds the servers that have never run. Must be called before any server is started.
     pub fn of(cluster: &Cluster) -> anyhow::Result<Newcomers> {
         let dir = cluster.dir();
         let is_newcomer = |name: &String| {
@@ -135,8 +135,8 @@ impl Newcomers {
         Ok(Newcomers(names.into_iter().filter(is_newcomer).collect()))
     }
 
-    /// Waits until new chunks can be placed on the chunkservers, and the masters take part. Otherwise it says what is
-    /// lacking, and returns `false`.
+    /// Waits until the new chunkservers are registered and the new masters are Raft members. Otherwise prints
+    /// which server failed, and returns `false`.
     pub async fn wait(mut self, cluster: &mut Cluster) -> anyhow::Result<bool> {
         let (began, client) = (Instant::now(), host::client(cluster.dir()));
         while !self.0.is_empty() {
@@ -164,7 +164,7 @@ impl Newcomers {
     }
 }
 
-/// Whether a master belongs to the group, and votes if there are enough for that.
+/// Whether a master is a Raft member, and also a voter if the cluster has `VOTERS_MIN` masters.
 fn takes_part(status: &Status, name: &str) -> bool {
     let own = status.masters.iter().find(|(id, ..)| format!("m{id}") == name);
     own.is_some_and(|(_, _, votes)| *votes || status.masters.len() < VOTERS_MIN)

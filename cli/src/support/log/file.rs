@@ -1,27 +1,27 @@
-//! Looks after a log in a file: limits its size, and follows when logrotate has renamed it.
+//! Manages a log file: limits its size, and reopens it after logrotate has renamed it.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-/// A log with a bound is moved to `NAME.old` when it has this size, and replaces what is there.
+/// At this size, a size-limited log is rotated to `NAME.old`.
 const LOG_BYTES_MAX: u64 = 16 << 20;
-/// Leads to the standard error of this process, whatever its name is now.
+/// The standard error of this process, even after its file was renamed.
 const OWN: &str = "/proc/self/fd/2";
 
 /// Whether a process limits the size of its log.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Bound {
-    /// No. The log belongs to whoever has started the process.
+    /// No limit: the log is managed by whoever started the process.
     None,
-    /// Yes, since the process has opened the log itself.
+    /// The process opened the log itself, and limits its size.
     Own,
 }
 
-/// Standard error.
+/// A writer for standard error that handles log rotation.
 pub struct StandardError {
-    /// Its name when the process started, if it is a file.
+    /// The path of standard error at startup, if it is a file.
     path: Option<PathBuf>,
     bound: Bound,
 }
@@ -35,7 +35,7 @@ impl StandardError {
 
 impl Write for StandardError {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        // If any of this fails, the line still goes where the last one went.
+        // If reopening or rotation fails, keep writing to the current file.
         if let Some(path) = &self.path {
             if Path::new(OWN).read_link().is_ok_and(|now| now != *path) {
                 let _ = reopen(path);
@@ -52,7 +52,7 @@ impl Write for StandardError {
     }
 }
 
-/// Continues in the file that now has the name of the log. A log that was deleted is not created again.
+/// Redirects standard error to the file now at `path`. A deleted log is not recreated.
 fn reopen(path: &Path) -> io::Result<()> {
     let before = Path::new(OWN).metadata()?;
     let mut options = File::options();
@@ -67,13 +67,13 @@ fn reopen(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Empties a log that has become too large, after it has copied its end to `NAME.old`. The file stays the same, so
-/// processes that append to it need not know. It is also emptied if the disk has no space for the copy.
+/// Copies the tail of an oversized log to `NAME.old`, and truncates the log in place, so that writers need
+/// not reopen it. Truncates even if the disk has no space for the copy.
 pub fn limit(path: &Path) -> io::Result<()> {
     limit_as(path, path)
 }
 
-/// The same for a log that is opened by another path than its name.
+/// Rotates the log opened through `path`, and names the copy after `name`.
 fn limit_as(path: &Path, name: &Path) -> io::Result<()> {
     let meta = path.metadata()?;
     if !meta.is_file() || meta.len() < LOG_BYTES_MAX {
@@ -82,7 +82,7 @@ fn limit_as(path: &Path, name: &Path) -> io::Result<()> {
     let mut log = File::options().read(true).write(true).open(path)?;
     let mut old = name.as_os_str().to_owned();
     old.push(".old");
-    // A new file, since the name may be a link that another user has made.
+    // Create a new file, since the name may be a link planted by another user.
     let _ = std::fs::remove_file(&old);
     let copy = File::options().write(true).create_new(true).mode(meta.mode() & 0o777).open(&old);
     log.seek(SeekFrom::Start(meta.len() - LOG_BYTES_MAX))?;

@@ -1,6 +1,6 @@
 //! Lets filters in `CAIRN_LOG` use the names that crates and modules had in earlier releases.
 
-/// The former name of a crate or module that logs, and where its messages are now.
+/// Former log targets (crates and modules), with their current names.
 const MOVED: &[(&str, &str)] = &[
     ("gateway", "mount"),
     ("gateway_s3", "s3"),
@@ -57,7 +57,7 @@ const MOVED: &[(&str, &str)] = &[
     ("master::steward", "master::tasks"),
 ];
 
-/// Replaces the former names in a filter. The longest one that fits counts.
+/// Replaces former module names in a log filter. The longest match wins.
 pub fn with_present_names(filter: &str) -> String {
     let translate = |directive: &str| {
         let rest_after = |former: &str| {

@@ -26,7 +26,7 @@ pub async fn restore(
     for path in paths {
         targets.push(resolve(&client, path).await?);
     }
-    // A wrong path changes nothing.
+    // Look up all paths first, so that a wrong path fails before anything is changed.
     let mut originals = vec![];
     for target in &targets {
         originals.push(snapshot.original(&client, target).await?);
@@ -50,9 +50,9 @@ pub async fn restore(
 }
 
 struct Snapshot {
-    /// The directory of which it was taken.
+    /// The directory of which the snapshot was taken.
     dir: Vec<u8>,
-    /// The path at which it appears.
+    /// The snapshot's own path: `DIR/.snapshot/NAME`.
     seen_as: Vec<u8>,
 }
 
@@ -67,7 +67,7 @@ impl Snapshot {
         Ok(Snapshot { dir, seen_as: join(&list, name) })
     }
 
-    /// What the snapshot has for a path of today, and where.
+    /// The path and attributes of the snapshot's version of a live path.
     async fn original(&self, client: &Client, path: &[u8]) -> anyhow::Result<(Vec<u8>, Attr)> {
         let source = match path.strip_prefix(&join(&self.dir, b"")[..]) {
             _ if path == self.dir => self.seen_as.clone(),
@@ -98,14 +98,14 @@ impl Snapshot {
     }
 }
 
-/// Prepares a name for its file from a snapshot. Returns `false` if the file has not changed since.
+/// Prepares `to` for being restored. Returns `false` if the file has not changed since the snapshot.
 pub(super) async fn prepare(client: &Client, original: &Attr, to: &[u8]) -> client::Result<bool> {
     let now = match client.lookup(to).await {
         Err(error) if error.code() == Some(Code::NotFound) => return Ok(true),
         now => now?,
     };
     if now.file != original.file.snapshot_and_file().1 {
-        // Its other names belong to another file, which must keep its contents.
+        // The path now names a different file. Unlink it, so that its other hard links keep their contents.
         if now.kind == FileKind::File && now.links > 1 {
             client.unlink(to, false).await?;
         }
