@@ -271,7 +271,7 @@ async fn compare_once(
 ) -> Result<Option<Comparison>, Error> {
     let config = client.config(handle).await?;
     if let Some(code) = config.code() {
-        return coded::check_once(client, (code, &config), pace).await.map(Some);
+        return coded::check_once(client, code, &config, pace).await.map(Some);
     }
     let before = client.replica(&config, config.primary).await?;
     // Replicas discard truncated data asynchronously, so compare only up to the sealed length.

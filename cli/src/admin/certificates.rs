@@ -127,7 +127,7 @@ async fn add(client: &Client, new: &NewClient, keeps_history: bool, json: bool) 
     let (path, file) = begin_file(name, "toml")?;
     let (who, credential) = client.admit(name, role).await?;
     let credential = ClientFile { path: directory.map(|(_, path)| path), ..credential };
-    finish_file(client, (who, name), file, &toml::to_string(&credential)?).await?;
+    finish_file(client, who, name, file, &toml::to_string(&credential)?).await?;
     match json {
         true => print(&json!({"member": who.to_string(), "name": name, "file": path})),
         false => println!(
@@ -163,7 +163,8 @@ pub fn begin_file(name: &str, extension: &str) -> anyhow::Result<(PathBuf, NewPr
 /// Writes the file of a client that was just added. If that fails, the client is removed.
 pub async fn finish_file(
     client: &Client,
-    (who, name): (Principal, &str),
+    who: Principal,
+    name: &str,
     file: NewPrivateFile,
     text: &str,
 ) -> anyhow::Result<()> {

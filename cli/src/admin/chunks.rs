@@ -96,7 +96,7 @@ pub async fn locate(client: &Client, file: &[u8], offset: u64, json: bool) -> an
     let config = &layout.chunks()[span.chunk].config;
     let role = |store: &StoreId| if *store == config.primary { "primary" } else { "secondary" };
     let holders = match config.code() {
-        Some(code) => strips_for(client, (code, config), span.offset).await?,
+        Some(code) => strips_for(client, code, config, span.offset).await?,
         None => config.members.iter().map(|store| (*store, role(store))).collect(),
     };
     for (store, role) in &holders {
@@ -117,7 +117,8 @@ pub async fn locate(client: &Client, file: &[u8], offset: u64, json: bool) -> an
 /// The stores of the data strip that contains a byte of a coded chunk and of the parity strips, with their roles.
 async fn strips_for(
     client: &Client,
-    (code, config): (ErasureCode, &ChunkConfig),
+    code: ErasureCode,
+    config: &ChunkConfig,
     offset: u64,
 ) -> anyhow::Result<Vec<(StoreId, &'static str)>> {
     // Strip boundaries follow the chunk's length at encoding, which only the stores know after a truncation.

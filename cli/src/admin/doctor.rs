@@ -275,7 +275,7 @@ async fn examine_network(named: &Named, config: Config, tell: &mut dyn FnMut(Fin
         let before = now_ns();
         if let Some(master) = client.identity_of(addr).await {
             is_compared = true;
-            let finding = judge::clock((before, now_ns()), master.wall_ns);
+            let finding = judge::clock(before, now_ns(), master.wall_ns);
             tell(finding.about(format!("of master {} at {addr}", master.id)));
         }
     }

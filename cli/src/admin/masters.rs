@@ -6,6 +6,7 @@ use client::{Client, MasterChange, MasterIdentity, Status};
 use common::Principal;
 use common::wire::access::MemberItem;
 use serde_json::json;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// A progress message is printed if a membership change takes longer than this.
@@ -81,16 +82,21 @@ pub struct Findings {
     pub notes: Vec<String>,
 }
 
-/// Checks each master's reported identity and version against the Raft membership in `masters`.
-pub async fn compare(client: &Client, masters: &[(u64, String, bool, Option<Status>)]) -> Findings {
-    let asked = masters.iter().map(|(_, addr, _, _)| client.identity_of(addr));
+/// Checks each master's reported identity and version against the Raft membership. `masters` has each
+/// member's id and address, and whether it votes.
+pub async fn compare(
+    client: &Client,
+    masters: &[(u64, String, bool)],
+    statuses: &BTreeMap<u64, Status>,
+) -> Findings {
+    let asked = masters.iter().map(|(_, addr, _)| client.identity_of(addr));
     let found: Vec<Option<MasterIdentity>> = futures::future::join_all(asked).await;
     // The leader has the current list of members. Without one, take the longest list.
     let told = found.iter().flatten();
     let group =
         told.clone().find(|m| m.leader == Some(m.id)).or(told.clone().max_by_key(|m| m.members.len()));
     let Findings { mut problems, mut notes } = Findings::default();
-    for ((id, addr, _, _), found) in masters.iter().zip(&found) {
+    for ((id, addr, _), found) in masters.iter().zip(&found) {
         let Some(found) = found else { continue };
         let known = group.and_then(|group| group.members.iter().find(|known| known.id == *id));
         if found.id != *id {
@@ -123,11 +129,11 @@ pub async fn compare(client: &Client, masters: &[(u64, String, bool, Option<Stat
             ));
         }
     }
-    let known = |master: &(u64, String, bool, Option<Status>)| master.3.as_ref().map(|status| status.rules);
+    let known = |(id, ..): &(u64, String, bool)| statuses.get(id).map(|status| status.rules);
     let hold = masters.iter().filter_map(known).map(|rules| rules.0).max().unwrap_or(0);
     let latest = masters.iter().filter_map(known).map(|rules| rules.1).max().unwrap_or(0);
     for master in masters.iter().filter(|_| hold < latest) {
-        let (id, addr, votes, _) = master;
+        let (id, addr, votes) = master;
         match known(master) {
             Some((_, own)) if own < latest => notes.push(format!(
                 "rules {latest} wait for master {id}, which knows {own}: restart it with the new build, without `rules` in its configuration"

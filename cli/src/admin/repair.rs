@@ -128,7 +128,7 @@ pub async fn repair(client: &Client, wait: bool, all: bool, json: bool) -> anyho
             })
         });
         if !wait || waited_for(health.as_ref(), lacking, count) == 0 || in_vain.is_some() {
-            show_repairs(health.as_ref(), (&items, count), &coded, all, json);
+            show_repairs(health.as_ref(), &items, count, &coded, all, json);
             if let Some(why) = in_vain {
                 anyhow::bail!("waiting does not help: {why}");
             }
@@ -360,7 +360,8 @@ fn show_drains(items: &[client::DrainItem], stores: &[StoreInfo], json: bool) {
 
 fn show_repairs(
     health: Option<&Health>,
-    (items, count): (&[RepairItem], u64),
+    items: &[RepairItem],
+    count: u64,
     coded: &CodedRepairs,
     all: bool,
     json: bool,

@@ -41,7 +41,7 @@ pub async fn add(client: &Client, new: &NewClient, root: FileId, json: bool) -> 
     let who = Principal::Client(client.add_s3_key(key).await?);
     let path = match file {
         Some((path, file)) => {
-            certificates::finish_file(client, (who, name), file, &pair.text()).await?;
+            certificates::finish_file(client, who, name, file, &pair.text()).await?;
             Some(path)
         }
         None => None,

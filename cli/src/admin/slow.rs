@@ -15,7 +15,7 @@ pub async fn run(config: Config, number: Option<&str>, json: bool) -> anyhow::Re
     // `Client::new` does not wait for a leader, so the command also works without one.
     let (found, silent) = collect(&Client::new(config)?).await?;
     let shown = select(&found, number);
-    shown.iter().for_each(|found| print_as(json, &as_json(found), line(found)));
+    shown.iter().for_each(|(server, slow)| print_as(json, &as_json(server, slow), line(server, slow)));
     ensure!(silent.is_empty(), "no answer from {}: is it running, and of this build?", silent.join(", "));
     match number {
         Some(number) => {
@@ -59,7 +59,7 @@ fn select<'a>(found: &'a [Found], number: Option<&str>) -> Vec<&'a Found> {
     found.iter().filter(is_wanted).collect()
 }
 
-pub fn line((server, request): &Found) -> String {
+fn line(server: &str, request: &SlowRequest) -> String {
     let SlowRequest { store: _, kind, request: number, file, chunk, ago_ms, steps } = request;
     let about = [number.map(|n| n.to_string()), file.map(|f| f.to_string()), chunk.map(|c| c.to_string())];
     let about: String = about.into_iter().flatten().map(|about| format!(" {about}")).collect();
@@ -73,7 +73,7 @@ pub fn line((server, request): &Found) -> String {
     format!("{:>8.1} s ago  {server}: {kind}{about}: {}", *ago_ms as f64 / 1000.0, steps.join(", "))
 }
 
-fn as_json((server, request): &Found) -> Value {
+fn as_json(server: &str, request: &SlowRequest) -> Value {
     let SlowRequest { store: _, kind, request: number, file, chunk, ago_ms, steps } = request;
     let steps: Vec<Value> = steps.iter().map(|(step, us)| json!({"step": step, "us": us})).collect();
     json!({"server": server, "kind": kind, "request": number.map(|n| n.to_string()), "file": file.map(|f| f.0),
@@ -103,9 +103,10 @@ mod tests {
         assert_eq!(select(&found, None).len(), 2);
         let one = select(&found, Some("c12345678/9"));
         assert_eq!(one.len(), 1);
-        let text = line(one[0]);
+        let (server, slow) = one[0];
+        let text = line(server, slow);
         let expected = "master 1: Create c12345678/9 f7: permitted after 2.0 ms, answered after 250.5 ms";
         assert!(text.contains("1.5 s ago") && text.ends_with(expected), "{text}");
-        assert_eq!(as_json(one[0])["steps"][1]["us"], 252_500);
+        assert_eq!(as_json(server, slow)["steps"][1]["us"], 252_500);
     }
 }

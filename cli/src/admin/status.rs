@@ -23,7 +23,12 @@ const LEADER_WITHIN: Duration = Duration::from_millis(1500);
 const ELECTED_WITHIN: Duration = Duration::from_secs(5);
 
 /// A master in the status table.
-type Row<'a> = (Option<u64>, String, bool, Option<&'a Status>);
+struct Row<'a> {
+    id: Option<u64>,
+    addr: String,
+    votes: bool,
+    status: Option<&'a Status>,
+}
 
 struct MasterAnswers {
     answers: BTreeMap<u64, Status>,
@@ -82,9 +87,7 @@ impl MasterAnswers {
                 answers.insert(status.id, status);
             }
             let members = latest(&answers).map_or(vec![], |s| s.masters.clone());
-            let members =
-                members.into_iter().map(|(id, addr, votes)| (id, addr, votes, answers.get(&id).cloned()));
-            let findings = crate::admin::masters::compare(&client, &members.collect::<Vec<_>>()).await;
+            let findings = crate::admin::masters::compare(&client, &members, &answers).await;
             (answers, versions, findings)
         };
         let mut asked = std::pin::pin!(client.health());
@@ -116,11 +119,11 @@ impl MasterAnswers {
 
     fn rows(&self, config: &Config) -> Vec<Row<'_>> {
         let Some(latest) = latest(&self.answers) else {
-            return config.masters.iter().map(|addr| (None, addr.clone(), true, None)).collect();
+            let row = |addr| Row { id: None, addr, votes: true, status: None };
+            return config.masters.iter().cloned().map(row).collect();
         };
-        let row =
-            |(id, addr, votes): &(u64, String, bool)| (Some(*id), addr.clone(), *votes, self.answers.get(id));
-        latest.masters.iter().map(row).collect()
+        let row = |(id, addr, votes)| Row { id: Some(id), addr, votes, status: self.answers.get(&id) };
+        latest.masters.iter().cloned().map(row).collect()
     }
 
     /// Whether the leader is of an earlier version, which does not count live replicas.
@@ -134,8 +137,8 @@ impl MasterAnswers {
         if self.health.is_some() || self.is_earlier() {
             return None;
         }
-        let voters = rows.iter().filter(|(_, _, votes, _)| *votes).count();
-        let answer = rows.iter().filter(|(_, _, votes, status)| *votes && status.is_some()).count();
+        let voters = rows.iter().filter(|row| row.votes).count();
+        let answer = rows.iter().filter(|row| row.votes && row.status.is_some()).count();
         Some(match (answer, answer > voters / 2) {
             (0, _) => match &self.refusal {
                 Some(refusal) => format!("the masters refuse this caller: {refusal}"),
@@ -195,7 +198,7 @@ pub async fn run(config: Config, json: bool) -> anyhow::Result<()> {
     let leader = latest.and_then(|s| s.leader).filter(|_| headless.is_none());
     let (problems, notes) = seen.find_problems(headless.clone());
     if json {
-        let master = |(id, addr, votes, s): &Row| {
+        let master = |Row { id, addr, votes, status: s }: &Row| {
             json!({"id": id, "addr": addr, "votes": votes, "answers": s.is_some(),
                        "applied": s.map(|s| s.applied), "last_log": s.map(|s| s.last_log),
                        "snapshot": s.map(|s| s.snapshot), "rules": s.map(|s| s.rules.1),
@@ -253,7 +256,7 @@ fn show(rows: &[Row], versions: &BTreeMap<u64, String>, leader: Option<u64>, is_
         "{:>6}  {:<22} {:<9} {:>10} {:>10} {:>10}  version",
         "master", "address", "role", "applied", "log", "snapshot"
     );
-    for (id, addr, votes, s) in rows {
+    for Row { id, addr, votes, status: s } in rows {
         let role = match (id.is_some() && leader == *id, votes) {
             (true, _) => "leader",
             (_, true) if s.is_none() || leader.is_none() => "voter",

@@ -10,7 +10,12 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A store in the table of `cairn admin servers`.
-type Row<'a> = (&'a StoreInfo, Option<&'a StoreDetails>, bool, Option<&'a StoreScrub>);
+struct Row<'a> {
+    info: &'a StoreInfo,
+    details: Option<&'a StoreDetails>,
+    is_drained: bool,
+    scrub: Option<&'a StoreScrub>,
+}
 
 /// Prints one line for each store. In a narrow terminal, its place and its scrub get lines of their own.
 pub async fn run(client: &Client, json: bool) -> anyhow::Result<()> {
@@ -26,13 +31,19 @@ pub async fn run(client: &Client, json: bool) -> anyhow::Result<()> {
     let scrubs: BTreeMap<_, _> =
         client.scrubs().await?.into_iter().map(|scrub| (scrub.store, scrub)).collect();
     let mut rows: Vec<Row> = vec![];
-    for s in &stores {
-        rows.push((s, details.get(&s.store), drained.contains(&s.server), scrubs.get(&s.store)));
+    for info in &stores {
+        let is_drained = drained.contains(&info.server);
+        rows.push(Row {
+            info,
+            details: details.get(&info.store),
+            is_drained,
+            scrub: scrubs.get(&info.store),
+        });
     }
     if json {
         for row in &rows {
             let mut all = as_json(row);
-            all["label"] = json!(labels.get(&row.0.store));
+            all["label"] = json!(labels.get(&row.info.store));
             print(&all);
         }
         return Ok(());
@@ -82,18 +93,18 @@ pub async fn named(client: &Client, name: StoreName) -> anyhow::Result<Vec<Store
     Ok(stores.iter().map(|store| store.store).collect())
 }
 
-fn as_json((s, place, drained, scrub): &Row) -> Value {
+fn as_json(Row { info: s, details: place, is_drained, scrub }: &Row) -> Value {
     json!({"store": s.store.0, "server": s.server.0, "rack": s.rack, "addr": s.addr.to_string(),
-        "up": s.up, "doubted": s.doubted, "drained": drained, "given_up": s.given_up, "used": s.used, "capacity": s.capacity,
+        "up": s.up, "doubted": s.doubted, "drained": is_drained, "given_up": s.given_up, "used": s.used, "capacity": s.capacity,
         "host": place.map(|p| &p.host), "dir": place.map(|p| &p.dir),
         "disk": place.map(|p| &p.disk), "version": place.map(|p| &p.version),
         "scrub_percent": scrub_percent(*scrub), "scrubbed_ago_ms": scrub.map(|scrub| scrub.scrubbed_ms),
         "scrub_period_ms": scrub.map(|scrub| scrub.period_ms)})
 }
 
-fn state((s, _, drained, _): &Row) -> &'static str {
+fn state(Row { info: s, is_drained, .. }: &Row) -> &'static str {
     match (s.up, s.doubted) {
-        (true, _) if *drained => "drain",
+        (true, _) if *is_drained => "drain",
         (true, true) => "sick?",
         (true, false) => "up",
         (false, _) if s.given_up => "gone",
@@ -116,7 +127,7 @@ fn version(details: Option<&StoreDetails>) -> String {
 
 /// The width of the version column. Packaged builds have longer version strings.
 fn version_width(rows: &[Row]) -> usize {
-    rows.iter().map(|(_, details, ..)| version(*details).chars().count()).max().unwrap_or(0).max(8)
+    rows.iter().map(|row| version(row.details).chars().count()).max().unwrap_or(0).max(8)
 }
 
 fn full(s: &StoreInfo) -> f64 {
@@ -154,7 +165,7 @@ fn wide(rows: &[Row]) -> Vec<String> {
         "scrubbed"
     );
     let line = |row: &Row| {
-        let (s, details, _, scrub) = row;
+        let Row { info: s, details, scrub, .. } = row;
         format!(
             "{:>6} {:>6} {:<10} {:<22} {:<5} {:>12} {:>12} {:>5.1}%  {:<width$} {:>5} {:>11}  {}",
             s.store.to_string(),
@@ -181,7 +192,7 @@ fn narrow(rows: &[Row]) -> Vec<String> {
         "store", "server", "state", "used", "capacity", "full", "version"
     );
     let lines = |row: &Row| {
-        let (s, details, _, scrub) = row;
+        let Row { info: s, details, scrub, .. } = row;
         let first = format!(
             "{:>6} {:>6} {:<5} {:>10} {:>10} {:>5.1}%  {:<width$} {}",
             s.store.to_string(),
@@ -222,7 +233,8 @@ mod tests {
         let info = store("\x1b[31mrack");
         let [host, dir, disk, version] =
             ["host", "dir", "disk", "version"].map(|name| format!("\x1b[2J{name}\n"));
-        let rows = [(&info, Some(&StoreDetails { host, dir, disk, version }), false, None)];
+        let details = StoreDetails { host, dir, disk, version };
+        let rows = [Row { info: &info, details: Some(&details), is_drained: false, scrub: None }];
         for lines in [wide(&rows), narrow(&rows)] {
             let text = lines.concat();
             assert!(!text.contains(char::is_control), "{text:?}");
@@ -243,7 +255,7 @@ mod tests {
         };
         let scrub =
             StoreScrub { store: info.store, scrubbed_ms: 3 * 86_400_000, period_ms: 1, per_mille: Some(214) };
-        let rows = [(&info, Some(&details), false, Some(&scrub))];
+        let rows = [Row { info: &info, details: Some(&details), is_drained: false, scrub: Some(&scrub) }];
         let (wide, narrow) = (wide(&rows), narrow(&rows));
         assert_eq!((wide.len(), narrow.len()), (2, 4));
         assert!(narrow.iter().all(|line| line.len() <= 80), "{narrow:#?}");

@@ -53,7 +53,7 @@ pub async fn run(client: Client, command: Snapshot, json: bool) -> anyhow::Resul
             Ok(())
         }
         Snapshot::Restore { dir, name, paths } => {
-            crate::transfer::copy::restore(client, (&dir, &name), &paths, json).await
+            crate::transfer::copy::restore(client, &dir, &name, &paths, json).await
         }
         Snapshot::Delete { mut dir, mut names } => {
             if let Some((above, name)) = split_snapshot(Path::new(&dir)).filter(|_| names.is_empty()) {

@@ -19,7 +19,8 @@ use tokio::runtime::Handle;
 /// Masters that do not answer a mount within this time count as unreachable.
 const READY_WITHIN: Duration = Duration::from_secs(2);
 /// Retries for binding the metrics port, which the previous worker may hold until it has exited.
-const LISTEN_ATTEMPTS: (u32, Duration) = (100, Duration::from_millis(100));
+const LISTEN_ATTEMPTS: u32 = 100;
+const LISTEN_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 pub fn run(args: Mount, cluster: &Option<String>, keeper: u32) -> anyhow::Result<()> {
     chunkserver::parent::die_with_parent(keeper);
@@ -102,11 +103,11 @@ async fn serve(worker: &Worker, mut args: Mount, cluster: &Option<String>) -> an
 }
 
 async fn listen_again(addr: SocketAddr, routes: Routes) {
-    for left in (0..LISTEN_ATTEMPTS.0).rev() {
+    for left in (0..LISTEN_ATTEMPTS).rev() {
         match http::start(addr, routes.clone()) {
             Ok(_) => return,
             Err(error) if left == 0 => tracing::warn!(%error, "this mount serves no metrics any more"),
-            Err(_) => tokio::time::sleep(LISTEN_ATTEMPTS.1).await,
+            Err(_) => tokio::time::sleep(LISTEN_RETRY_DELAY).await,
         }
     }
 }

@@ -93,7 +93,8 @@ fn chunkservers_again(dir: &Path, given: &str, token: &mut Option<Token>) -> any
             Some(token) => token,
             None => token.insert(read(given)?),
         };
-        let Err(error) = join_chunkserver(&config, token, former.as_ref()) else { continue };
+        let former = former.map(|(who, _)| who);
+        let Err(error) = join_chunkserver(&config, token, former) else { continue };
         if former.is_some() {
             // Not fatal: the other servers of this host can still run.
             eprint_line(format_args!("cairn: {name}: {error:#}"));
@@ -230,7 +231,7 @@ pub fn chunkserver(config: &chunkserver::config::Config, given: &str) -> anyhow:
             ));
             Ok(())
         }
-        _ => join_chunkserver(config, &read(given)?, former.as_ref()),
+        _ => join_chunkserver(config, &read(given)?, former.map(|(who, _)| who)),
     }
 }
 
@@ -269,7 +270,7 @@ fn member(
 fn join_chunkserver(
     config: &chunkserver::config::Config,
     token: &Token,
-    former: Option<&(Principal, Standing)>,
+    former: Option<Principal>,
 ) -> anyhow::Result<()> {
     let (mut stores, given) = (vec![], token.to_string());
     for dir in &config.data {
@@ -293,7 +294,7 @@ fn join_chunkserver(
     }
     let (first, role) = (&config.data[0], Role::Server { stores });
     let file = first.join(CREDENTIAL);
-    let Some((former, _)) = former else { return join_as(token, role, &file).map(|_| ()) };
+    let Some(former) = former else { return join_as(token, role, &file).map(|_| ()) };
     let new = first.join(NEW_FILE);
     let who = join_as(token, role, &new).with_context(|| {
         format!("the masters refuse the certificate of {former}, and it cannot join again")

@@ -24,27 +24,29 @@ pub fn spec(args: &Up) -> anyhow::Result<Spec> {
     let bind = args.bind.or(existing.as_ref().map(|config| config.bind));
     let bind = bind.unwrap_or(Ipv4Addr::LOCALHOST.into());
     if existing.is_none() && is_for_several_hosts(args) {
-        return spec_with(args, bind, Ports::Fixed, (1, 1, 0));
+        return spec_with(args, bind, Ports::Fixed, 1, 1, 0);
     }
     let chunkservers = args.chunkservers.unwrap_or(CHUNKSERVERS);
     // In a multi-host cluster, each host is a rack, named after its address.
     let is_rack = existing.is_some_and(|config| config.rack == bind.to_string());
     let racks = if is_rack { 0 } else { RACKS.min(chunkservers) };
     let ports = if bind.is_loopback() { Ports::Any } else { Ports::Next };
-    spec_with(args, bind, ports, (args.masters.unwrap_or(MASTERS), chunkservers, racks))
+    spec_with(args, bind, ports, args.masters.unwrap_or(MASTERS), chunkservers, racks)
 }
 
 /// The properties of the servers of a host that joins a cluster.
 pub fn of_joining_host(args: &Up, bind: IpAddr) -> anyhow::Result<Spec> {
     let ports = if bind.is_loopback() { Ports::Any } else { Ports::Fixed };
-    spec_with(args, bind, ports, (1, 1, 0))
+    spec_with(args, bind, ports, 1, 1, 0)
 }
 
 fn spec_with(
     args: &Up,
     bind: IpAddr,
     ports: Ports,
-    (masters, chunkservers, racks): (u32, u32, u32),
+    masters: u32,
+    chunkservers: u32,
+    racks: u32,
 ) -> anyhow::Result<Spec> {
     let racks = args.racks.unwrap_or(racks);
     ensure!(racks <= chunkservers, "--racks {racks}: more racks than chunkservers ({chunkservers})");

@@ -140,7 +140,7 @@ async fn get_source(
     };
     if directory {
         self_copy::refuse_get(client, &from, &to).await?;
-        return get_tree(client, (from, attr), &to, options, total).await;
+        return get_tree(client, from, attr, &to, options, total).await;
     }
     let about = || format!("fetch {} to {}", printable(&from), printable_path(&to));
     if attr.kind == FileKind::Symlink {
@@ -161,7 +161,8 @@ async fn write_stdout(client: &Client, attr: Attr, bar: &ProgressBar) -> anyhow:
 
 async fn get_tree(
     client: &Client,
-    (from, attr): (Vec<u8>, Attr),
+    from: Vec<u8>,
+    attr: Attr,
     to: &Path,
     options: CopyOptions,
     total: &mut TransferProgress,

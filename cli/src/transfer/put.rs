@@ -38,7 +38,7 @@ pub async fn put(client: Client, options: CopyOptions, paths: &[OsString], json:
     }
     let all = async {
         for (source, size) in sources.iter().zip(sizes) {
-            let done = put_source(&client, (source, size), &to, options, &mut total).await;
+            let done = put_source(&client, source, size, &to, options, &mut total).await;
             total.failures.ok_or_print(done)?;
         }
         anyhow::Ok(())
@@ -64,7 +64,8 @@ fn is_stdin(source: &OsStr) -> bool {
 /// Stores one source. If the user named a symbolic link, it is followed.
 async fn put_source(
     client: &Client,
-    (source, size): (&OsStr, Option<Size>),
+    source: &OsStr,
+    size: Option<Size>,
     to: &Target,
     options: CopyOptions,
     total: &mut TransferProgress,
@@ -75,7 +76,7 @@ async fn put_source(
         }
         let (target, bar) = (to.of(b"stdin", false)?, total.bar.clone());
         let read = |send: Blocks| _ = read_blocks(&mut std::io::stdin(), u64::MAX, &send);
-        let bytes = put_blocks(client, read, &target, (STREAM_MODE, now_ns()), bar).await;
+        let bytes = put_blocks(client, read, &target, STREAM_MODE, now_ns(), bar).await;
         return total.count(bytes.context("store standard input"));
     }
     let local = Path::new(source);
@@ -206,12 +207,13 @@ async fn put_file(client: &Client, local: &Path, to: &[u8], bar: ProgressBar) ->
     let meta = file.metadata().with_context(about)?;
     if !meta.is_file() {
         let read = move |send: Blocks| _ = read_blocks(&mut &file, u64::MAX, &send);
-        return put_blocks(client, read, to, (STREAM_MODE, now_ns()), bar).await.with_context(about);
+        return put_blocks(client, read, to, STREAM_MODE, now_ns(), bar).await.with_context(about);
     }
     let again = file.try_clone().with_context(about)?;
-    let (len, kept) = (meta.len(), (mode_for(client, &meta), mtime_ns(&meta)));
+    let len = meta.len();
+    let mode = mode_for(client, &meta);
     let read = move |send| read_file(file, len, &send);
-    let bytes = put_blocks(client, read, to, kept, bar).await.with_context(about)?;
+    let bytes = put_blocks(client, read, to, mode, mtime_ns(&meta), bar).await.with_context(about)?;
     let after = again.metadata().with_context(about)?;
     if (after.len(), mtime_ns(&after)) != (meta.len(), mtime_ns(&meta)) {
         let (local, copy) = (printable_path(local), printable(to));
@@ -233,7 +235,8 @@ async fn put_blocks(
     client: &Client,
     read: impl FnOnce(Blocks) + Send + 'static,
     to: &[u8],
-    (mode, mtime_ns): (u32, i64),
+    mode: u32,
+    mtime_ns: i64,
     bar: ProgressBar,
 ) -> anyhow::Result<u64> {
     let (send, mut blocks) = mpsc::channel(BLOCKS_AHEAD);

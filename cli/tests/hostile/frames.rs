@@ -20,7 +20,8 @@ pub struct Hostile {
     pub rng: StdRng,
     pub cluster: ClusterId,
     /// The file that must survive, and its chunk.
-    pub kept: (FileId, ChunkHandle),
+    pub kept_file: FileId,
+    pub kept_chunk: ChunkHandle,
     /// Whether the messages name that file, its chunk and the servers that store it. Otherwise they avoid them.
     pub aims: bool,
     /// For other chunks, to which the sender has access.
@@ -29,8 +30,9 @@ pub struct Hostile {
 
 impl Hostile {
     /// With a random generator that repeats its numbers for the same seed.
-    pub fn new(seed: u64, cluster: ClusterId, kept: (FileId, ChunkHandle)) -> Hostile {
-        Hostile { rng: StdRng::seed_from_u64(seed), cluster, kept, aims: false, capabilities: vec![] }
+    pub fn new(seed: u64, cluster: ClusterId, kept_file: FileId, kept_chunk: ChunkHandle) -> Hostile {
+        let rng = StdRng::seed_from_u64(seed);
+        Hostile { rng, cluster, kept_file, kept_chunk, aims: false, capabilities: vec![] }
     }
 
     pub fn frame<M: Message>(&self, request: u64, msg: &M, payload: &[u8]) -> Vec<u8> {
@@ -78,21 +80,21 @@ impl Hostile {
 
     fn handle(&mut self) -> ChunkHandle {
         if self.aims && self.flag() {
-            return self.kept.1;
+            return self.kept_chunk;
         }
         let handle = match self.flag() {
             true => ChunkHandle(self.rng.random_range(2..60)),
             false => ChunkHandle(self.number()),
         };
-        if handle == self.kept.1 { ChunkHandle::HOLE } else { handle }
+        if handle == self.kept_chunk { ChunkHandle::HOLE } else { handle }
     }
 
     pub fn file(&mut self) -> FileId {
         if self.aims && self.flag() {
-            return self.kept.0;
+            return self.kept_file;
         }
         let file = if self.flag() { FileId(self.rng.random_range(0..300)) } else { FileId(self.number()) };
-        if file == self.kept.0 { FileId(0) } else { file }
+        if file == self.kept_file { FileId(0) } else { file }
     }
 
     /// The number of a server or store. Unless the frames aim at the kept file, there is none with this number, so
@@ -103,7 +105,7 @@ impl Hostile {
 
     pub fn path(&mut self) -> Vec<u8> {
         if self.aims && self.flag() {
-            let by_number = format!("@{}", self.kept.0);
+            let by_number = format!("@{}", self.kept_file);
             let names = ["/", "/kept", "//kept", "/kept/", "/inside", "/inside/../kept", &by_number];
             return names.choose(&mut self.rng).unwrap().as_bytes().to_vec();
         }

@@ -69,7 +69,7 @@ fn hostile_frames_do_no_harm_to_any_port() {
     let layout = runtime.block_on(client.layout(kept.file)).unwrap();
     let file = servers.client_file().unwrap();
     let cluster = ClusterId(u64::from_str_radix(&file.cluster, 16).unwrap());
-    let mut hostile = Hostile::new(seed, cluster, (kept.file, layout.chunks()[0].config.handle));
+    let mut hostile = Hostile::new(seed, cluster, kept.file, layout.chunks()[0].config.handle);
     let stores = runtime.block_on(client.stores()).unwrap();
     let mut ports: Vec<(SocketAddr, bool)> = stores.iter().map(|s| (s.addr, false)).collect();
     ports.extend(file.masters.iter().map(|m| (m.parse().unwrap(), true)));

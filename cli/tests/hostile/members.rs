@@ -118,7 +118,7 @@ fn members_do_no_harm_to_what_they_may_not_change() {
         })
     };
     let before = look();
-    let mut hostile = Hostile::new(seed, limited.cluster(), (file, config.handle));
+    let mut hostile = Hostile::new(seed, limited.cluster(), file, config.handle);
     let (mut sent, mut judged) = (0, 0);
     // Each frame takes more time than in an open cluster.
     while sent < frames / 5 {

@@ -76,13 +76,15 @@ impl WrongParity {
 /// a new epoch, in which the other stores refuse these reads.
 pub(super) async fn check_once(
     client: &Client,
-    (code, config): (ErasureCode, &ChunkConfig),
+    code: ErasureCode,
+    config: &ChunkConfig,
     pace: &ReadThrottle,
 ) -> Result<Comparison, Error> {
     // Query all stores, because a store that has lost its strip does not know the chunk's length.
     let views = config.members.iter().map(|store| Box::pin(client.replica(config, *store)));
     let (view, _) = select_ok(views).await?;
-    let (strip_bytes, mut damaged) = (strip_bytes(code, &view), vec![]);
+    let strip_bytes = strip_bytes(code, &view);
+    let mut damaged = vec![];
     for at in (0..strip_bytes).step_by(PIECE_BYTES_MAX) {
         let len = (strip_bytes - at).min(PIECE_BYTES_MAX as u64);
         pace.pass(len * code.strips() as u64).await;

@@ -236,7 +236,7 @@ pub fn space(role: Role, free: u64, total: u64) -> Finding {
 
 /// Rates the skew of a master's clock. `before` and `after` are the local times of request and reply, and
 /// `theirs` is the master's time in the reply, all in nanoseconds since 1970.
-pub fn clock((before, after): (i64, i64), theirs: i64) -> Finding {
+pub fn clock(before: i64, after: i64, theirs: i64) -> Finding {
     let behind = if theirs < before { before - theirs } else { (after - theirs).min(0) };
     if behind.abs() < CLOCK_OFF_NS {
         return Finding::ok("clock", "the same as here");
@@ -397,10 +397,10 @@ mod tests {
     #[test]
     fn a_slow_answer_does_not_look_like_a_wrong_clock() {
         let second = 1_000_000_000;
-        assert_eq!(level(clock((10 * second, 15 * second), 12 * second)), Level::Ok);
-        assert_eq!(level(clock((10 * second, 10 * second), 10 * second + second / 2)), Level::Ok);
-        let ahead = clock((10 * second, 11 * second), 14 * second);
-        let behind = clock((10 * second, 11 * second), 7 * second);
+        assert_eq!(level(clock(10 * second, 15 * second, 12 * second)), Level::Ok);
+        assert_eq!(level(clock(10 * second, 10 * second, 10 * second + second / 2)), Level::Ok);
+        let ahead = clock(10 * second, 11 * second, 14 * second);
+        let behind = clock(10 * second, 11 * second, 7 * second);
         assert_eq!((level(ahead.clone()), level(behind.clone())), (Level::Warning, Level::Warning));
         assert_eq!(ahead.found, "3.0 s ahead of this machine's");
         assert_eq!(behind.found, "3.0 s behind this machine's");

@@ -16,7 +16,8 @@ use std::os::unix::ffi::OsStrExt;
 /// Restores paths below a directory from one of its snapshots, or without paths all of it.
 pub async fn restore(
     client: Client,
-    (dir, name): (&OsStr, &OsStr),
+    dir: &OsStr,
+    name: &OsStr,
     paths: &[OsString],
     json: bool,
 ) -> anyhow::Result<()> {

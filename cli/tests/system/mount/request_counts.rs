@@ -35,12 +35,12 @@ impl Counted {
     }
 
     /// Runs a command of the shell on the mount. Returns how many requests of each of these kinds it has caused.
-    fn run<const N: usize>(&self, command: &str, kinds: [(&str, &str); N]) -> [u64; N] {
-        let before = kinds.map(|(to, op)| self.count(to, op));
+    fn run<const N: usize>(&self, command: &str, kinds: [RequestKind; N]) -> [u64; N] {
+        let before = kinds.map(|kind| self.count(kind.to, kind.op));
         let mut shell = Command::new("sh");
         shell.current_dir(&self.mount.point).env("GIT_CONFIG_GLOBAL", "/dev/null").args(["-ec", command]);
         assert!(shell.status().unwrap().success(), "{command}");
-        std::array::from_fn(|n| self.count(kinds[n].0, kinds[n].1) - before[n])
+        std::array::from_fn(|n| self.count(kinds[n].to, kinds[n].op) - before[n])
     }
 }
 
@@ -64,11 +64,18 @@ fn wait_for_seals(m: &MountedCluster) {
     }
 }
 
-const LOOKUPS: (&str, &str) = ("master", "lookup");
-const LISTINGS: (&str, &str) = ("master", "list");
-const CHANGES: (&str, &str) = ("master", "change");
-const LENGTHS: (&str, &str) = ("store", "stat");
-const READS: (&str, &str) = ("store", "read");
+/// The labels of a series of `cairn_client_requests_total`.
+#[derive(Clone, Copy)]
+struct RequestKind {
+    to: &'static str,
+    op: &'static str,
+}
+
+const LOOKUPS: RequestKind = RequestKind { to: "master", op: "lookup" };
+const LISTINGS: RequestKind = RequestKind { to: "master", op: "list" };
+const CHANGES: RequestKind = RequestKind { to: "master", op: "change" };
+const LENGTHS: RequestKind = RequestKind { to: "store", op: "stat" };
+const READS: RequestKind = RequestKind { to: "store", op: "read" };
 
 #[test]
 fn closed_files_need_no_store_for_their_lengths_and_are_read_ahead() {
