@@ -25,7 +25,7 @@ pub(crate) mod strips;
 pub(crate) mod top;
 
 use crate::args::Admin;
-use crate::support::connect::{runtime, with_config};
+use crate::support::connect::{run_with_client, runtime};
 use crate::support::failures::with_remedy;
 use crate::support::find_cluster::find;
 use crate::support::paths::{follow, path};
@@ -34,7 +34,7 @@ use common::{ChunkHandle, StoreId};
 use std::time::Duration;
 
 /// Timeout for the masters in commands that only display the current state. A leader election takes less.
-const LOOK_WITHIN: Duration = Duration::from_secs(10);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub fn run(command: Admin, cluster: &Option<String>, json: bool) -> anyhow::Result<()> {
     match command {
@@ -47,9 +47,9 @@ pub fn run(command: Admin, cluster: &Option<String>, json: bool) -> anyhow::Resu
         command => {
             let mut config = find(cluster)?;
             if matches!(command, Admin::Servers | Admin::Top { .. } | Admin::Events { .. }) {
-                config.deadline = config.deadline.min(LOOK_WITHIN);
+                config.deadline = config.deadline.min(STATUS_TIMEOUT);
             }
-            with_config(config, |client| run_connected(client, command, json)).map_err(with_remedy)
+            run_with_client(config, |client| run_connected(client, command, json)).map_err(with_remedy)
         }
     }
 }
@@ -91,9 +91,10 @@ async fn run_connected(client: Client, command: Admin, json: bool) -> anyhow::Re
             existing,
         } => {
             let chunk_bytes = chunk_mib.map(|m| m * 1024 * 1024);
-            let given = Policy { replication, chunk_bytes, memory: None, label, trash };
+            let new_files = Policy { replication, chunk_bytes, memory: None, label, trash };
             let (dir, _) = follow(&client, &p).await?;
-            let change = policy::Change { given, erasure, cold_label, after_ms: after, inherit, existing };
+            let change =
+                policy::Change { new_files, erasure, cold_label, after_ms: after, inherit, existing };
             policy::show_or_set(&client, &dir, change, json).await
         }
         Admin::Quota { path: None, .. } => quotas::list(&client, json).await,
@@ -107,7 +108,7 @@ async fn run_connected(client: Client, command: Admin, json: bool) -> anyhow::Re
         Admin::Master { command } => masters::change(&client, command, json).await,
         Admin::Repair { wait, all } => repair::repair(&client, wait, all, json).await,
         Admin::Drain { server, undo, wait } => {
-            repair::drain(&client, stores::server(&client, server).await?, undo, wait, json).await
+            repair::drain(&client, stores::resolve_server(&client, server).await?, undo, wait, json).await
         }
         Admin::Maintenance { server, minutes, end, force } => {
             let accepts = if force { StopCost::Avoidable } else { StopCost::Nothing };
@@ -118,7 +119,7 @@ async fn run_connected(client: Client, command: Admin, json: bool) -> anyhow::Re
         Admin::Locks => locks::list(&client, json).await,
         Admin::AcceptLoss { store, yes } => repair::accept_loss(&client, StoreId(store), yes, json).await,
         Admin::Forget { store } => {
-            for store in stores::named(&client, store).await? {
+            for store in stores::resolve_stores(&client, store).await? {
                 repair::forget(&client, store).await?;
             }
             Ok(())

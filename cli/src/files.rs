@@ -10,11 +10,14 @@ pub(crate) mod undelete;
 
 use crate::args::Fs;
 use crate::support::failures::{Failures, code_of};
-use crate::support::output::{attr_json, format_bytes, format_time, local_time, mode, print, printable};
-use crate::support::paths::{
-    FollowLinks, Target, existing, follow, in_directory, join, name, parent, path, resolve, telling_of_made,
+use crate::support::output::{
+    attr_json, format_bytes, format_mode, format_time, local_time, print, printable,
 };
-use crate::transfer::copy::{self, Keep};
+use crate::support::paths::{
+    FollowLinks, Target, existing_path, follow, join, name, parent, path, report_new_parents, resolve,
+    with_parent_hint,
+};
+use crate::transfer::copy::{self, Preserve};
 use crate::transfer::{CopyOptions, get, put};
 use anyhow::{Context, bail, ensure};
 use client::{Attr, Client, Entry, FileKind};
@@ -39,20 +42,22 @@ pub async fn run(client: Client, command: Fs, json: bool) -> anyhow::Result<()> 
         Fs::Get { recursive, update, paths } => {
             get::get(client, CopyOptions { recursive, update }, &paths, json).await
         }
-        Fs::Cat { paths } => each(&paths, async |p| cat(&client, p).await).await,
+        Fs::Cat { paths } => for_each_path(&paths, async |p| cat(&client, p).await).await,
         Fs::Ls { long, owners, numeric, human_readable, recursive, path: p, help: _, all: _ } => {
             let owners = (owners || numeric).then(|| Owners::new(numeric));
             let form = match long || owners.is_some() {
-                _ if json => Form::Json,
-                true => Form::Long { human_readable, owners },
-                false => Form::Names,
+                _ if json => ListFormat::Json,
+                true => ListFormat::Long { human_readable, owners },
+                false => ListFormat::Names,
             };
-            ls(&client, &existing(&client, &or_begin(&client, p)).await?, recursive, form).await
+            ls(&client, &existing_path(&client, &or_default_dir(&client, p)).await?, recursive, form).await
         }
-        Fs::Stat { paths } => each(&paths, async |p| stat(&client, p, json).await).await,
-        Fs::Mkdir { parents, paths } => each(&paths, async |p| mkdir(&client, p, parents).await).await,
+        Fs::Stat { paths } => for_each_path(&paths, async |p| stat(&client, p, json).await).await,
+        Fs::Mkdir { parents, paths } => {
+            for_each_path(&paths, async |p| mkdir(&client, p, parents).await).await
+        }
         Fs::Cp { archive, preserve, recursive, update, paths } => {
-            let keep = if archive || preserve { Keep::Everything } else { Keep::ModeAndTime };
+            let keep = if archive || preserve { Preserve::Everything } else { Preserve::ModeAndTime };
             copy::cp(client, CopyOptions { recursive: recursive || archive, update }, keep, &paths, json)
                 .await
         }
@@ -60,48 +65,53 @@ pub async fn run(client: Client, command: Fs, json: bool) -> anyhow::Result<()> 
         Fs::Ln { symbolic: true, force, target, name } => symlink(&client, &target, &name, force).await,
         Fs::Ln { symbolic: false, target, name, .. } => link(&client, &target, &name).await,
         Fs::Rm { recursive, force, paths } => {
-            each(&paths, async |p| rm(&client, recursive, force, p).await).await
+            for_each_path(&paths, async |p| rm(&client, recursive, force, p).await).await
         }
         Fs::Tree { path: p } => {
-            tree::tree(&client, &existing(&client, &or_begin(&client, p)).await?, json).await
+            tree::tree(&client, &existing_path(&client, &or_default_dir(&client, p)).await?, json).await
         }
         Fs::Du { paths, depth, .. } if paths.is_empty() => {
-            sizes::run(&client, &[or_begin(&client, None)], depth, json).await
+            sizes::run(&client, &[or_default_dir(&client, None)], depth, json).await
         }
         Fs::Du { paths, depth, .. } => sizes::run(&client, &paths, depth, json).await,
         Fs::Df { accounts: true, .. } => accounts::list(&client, json).await,
-        Fs::Df { path: p, .. } => df(&client, &follow(&client, &or_begin(&client, p)).await?.0, json).await,
+        Fs::Df { path: p, .. } => {
+            df(&client, &follow(&client, &or_default_dir(&client, p)).await?.0, json).await
+        }
         Fs::Append { lines, path: p, text } => {
-            let file = Target::find(&client, &p, FollowLinks::ToAll).await?.of(b"", false)?;
+            let file = Target::find(&client, &p, FollowLinks::ToAll).await?.path_for(b"", false)?;
             append(&client, &file, text, lines, json).await
         }
-        Fs::Touch { paths } => each(&paths, async |p| touch(&client, p).await).await,
+        Fs::Touch { paths } => for_each_path(&paths, async |p| touch(&client, p).await).await,
         Fs::Truncate { path: p, length } => {
             let (full, attr) = follow(&client, &p).await?;
-            regular(&full, &attr)?;
+            ensure_regular(&full, &attr)?;
             Ok(client.truncate(&full, length).await.map(drop)?)
         }
         Fs::Undelete { path: Some(from), to, list: false } => {
             let from = resolve(&client, &from).await?;
             let to = match to {
-                Some(to) => {
-                    Target::find(&client, &to, FollowLinks::ToDirectories).await?.of(name(&from), true)?
-                }
+                Some(to) => Target::find(&client, &to, FollowLinks::ToDirectories)
+                    .await?
+                    .path_for(name(&from), true)?,
                 None => from.clone(),
             };
-            telling_of_made(&client, &to, undelete::run(&client, &from, &to, json)).await
+            report_new_parents(&client, &to, undelete::run(&client, &from, &to, json)).await
         }
         Fs::Undelete { path: below, list, .. } => trash::list(&client, below.as_deref(), list, json).await,
     }
 }
 
 /// The given path, or else the client's default directory.
-fn or_begin(client: &Client, path: Option<OsString>) -> OsString {
+fn or_default_dir(client: &Client, path: Option<OsString>) -> OsString {
     path.unwrap_or_else(|| OsString::from_vec(client.directory().to_vec()))
 }
 
 /// Calls a function for each path. An error for one path does not prevent the others.
-async fn each(paths: &[OsString], work: impl AsyncFn(&OsStr) -> anyhow::Result<()>) -> anyhow::Result<()> {
+async fn for_each_path(
+    paths: &[OsString],
+    work: impl AsyncFn(&OsStr) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
     let mut failures = Failures::new(ProgressBar::hidden());
     for path in paths {
         failures.ok_or_print(work(path).await)?;
@@ -121,33 +131,33 @@ async fn cat(client: &Client, typed: &OsStr) -> anyhow::Result<()> {
 }
 
 /// How `ls` shows an entry.
-enum Form {
+enum ListFormat {
     Names,
     Long { human_readable: bool, owners: Option<Owners> },
     Json,
 }
 
-async fn ls(client: &Client, dir: &[u8], recursive: bool, mut form: Form) -> anyhow::Result<()> {
+async fn ls(client: &Client, dir: &[u8], recursive: bool, mut form: ListFormat) -> anyhow::Result<()> {
     let attr = client.lookup(dir).await?;
     if attr.kind != FileKind::Directory {
-        line(dir, &Entry { name: name(dir).into(), attr: client.stat(dir).await? }, &mut form);
+        print_entry(dir, &Entry { name: name(dir).into(), attr: client.stat(dir).await? }, &mut form);
         return Ok(());
     }
     let mut dirs = vec![dir.to_vec()];
     while let Some(dir) = dirs.pop() {
-        if recursive && !matches!(form, Form::Json) {
+        if recursive && !matches!(form, ListFormat::Json) {
             println!("{}:", printable(&dir));
         }
         let mut below = vec![];
         let entries = match form {
-            Form::Names => client.list(&dir).await?,
-            Form::Long { .. } | Form::Json => {
+            ListFormat::Names => client.list(&dir).await?,
+            ListFormat::Long { .. } | ListFormat::Json => {
                 client.list_exact(&dir).await?.into_iter().map(Entry::from).collect()
             }
         };
         for entry in entries {
             let full = join(&dir, &entry.name);
-            line(&full, &entry, &mut form);
+            print_entry(&full, &entry, &mut form);
             if recursive && entry.attr.kind == FileKind::Directory {
                 below.push(full);
             }
@@ -157,20 +167,20 @@ async fn ls(client: &Client, dir: &[u8], recursive: bool, mut form: Form) -> any
     Ok(())
 }
 
-fn line(full: &[u8], entry: &Entry, form: &mut Form) {
+fn print_entry(full: &[u8], entry: &Entry, form: &mut ListFormat) {
     let attr = &entry.attr;
     let slash = if attr.kind == FileKind::Directory { "/" } else { "" };
     let (human_readable, owners) = match form {
-        Form::Json => return print(&attr_json(full, attr)),
-        Form::Names => return println!("{}{slash}", printable(&entry.name)),
-        Form::Long { human_readable, owners } => (*human_readable, owners),
+        ListFormat::Json => return print(&attr_json(full, attr)),
+        ListFormat::Names => return println!("{}{slash}", printable(&entry.name)),
+        ListFormat::Long { human_readable, owners } => (*human_readable, owners),
     };
     let size = if human_readable { format_bytes(attr.length) } else { attr.length.to_string() };
     let owner = owners.as_mut().map_or("", |owners| owners.columns(attr));
     let target =
         if attr.target.is_empty() { String::new() } else { format!(" -> {}", printable(&attr.target)) };
     let (time, name) = (local_time(attr.mtime_ns), printable(&entry.name));
-    println!("{}{owner} {size:>12} {time} {name}{slash}{target}", mode(attr));
+    println!("{}{owner} {size:>12} {time} {name}{slash}{target}", format_mode(attr));
 }
 
 /// Makes a directory. As for mkdir(1), links to directories above it are followed, and with `parents` the path itself
@@ -183,11 +193,11 @@ async fn mkdir(client: &Client, typed: &OsStr, parents: bool) -> anyhow::Result<
         return Ok(());
     }
     let path = resolve(client, typed).await?;
-    in_directory(client, &path, client.mkdir(&path, parents, 0o755).await).await
+    with_parent_hint(client, &path, client.mkdir(&path, parents, 0o755).await).await
 }
 
 async fn stat(client: &Client, typed: &OsStr, json: bool) -> anyhow::Result<()> {
-    let full = existing(client, typed).await?;
+    let full = existing_path(client, typed).await?;
     let attr = client.stat(&full).await?;
     if json {
         print(&attr_json(&full, &attr));
@@ -195,7 +205,7 @@ async fn stat(client: &Client, typed: &OsStr, json: bool) -> anyhow::Result<()> 
     }
     println!("path    {}", printable(&full));
     println!("kind    {:?}", attr.kind);
-    println!("mode    {} ({:04o})", mode(&attr), attr.mode);
+    println!("mode    {} ({:04o})", format_mode(&attr), attr.mode);
     println!("length  {} ({})", attr.length, format_bytes(attr.length));
     println!("owner   {}:{}", attr.uid, attr.gid);
     println!("mtime   {} UTC", format_time(attr.mtime_ns));
@@ -211,7 +221,7 @@ async fn stat(client: &Client, typed: &OsStr, json: bool) -> anyhow::Result<()> 
 }
 
 /// Fails unless `attr` is of a regular file, since no other kind has a length and chunks.
-pub fn regular(path: &[u8], attr: &Attr) -> anyhow::Result<()> {
+pub fn ensure_regular(path: &[u8], attr: &Attr) -> anyhow::Result<()> {
     let what = match attr.kind {
         FileKind::File => return Ok(()),
         FileKind::Directory => "a directory",
@@ -222,10 +232,10 @@ pub fn regular(path: &[u8], attr: &Attr) -> anyhow::Result<()> {
 }
 
 async fn mv(client: &Client, from: &OsStr, to: &OsStr, no_clobber: bool) -> anyhow::Result<()> {
-    let source = existing(client, from).await?;
+    let source = existing_path(client, from).await?;
     let to = Target::find(client, to, FollowLinks::ToDirectories).await?;
     let directory = client.lookup(&source).await?.kind == FileKind::Directory;
-    let to = to.of(name(&source), directory)?;
+    let to = to.path_for(name(&source), directory)?;
     if directory && to.strip_prefix(&source[..]).is_some_and(|rest| rest.starts_with(b"/")) {
         bail!("{}: a directory cannot be moved into itself, to {}", printable(&source), printable(&to));
     }
@@ -233,26 +243,26 @@ async fn mv(client: &Client, from: &OsStr, to: &OsStr, no_clobber: bool) -> anyh
         true => client.rename(&source, &to, false).await,
         false => client.replace(&source, &to).await,
     };
-    in_directory(client, &to, done).await
+    with_parent_hint(client, &to, done).await
 }
 
 async fn link(client: &Client, target: &OsStr, to: &OsStr) -> anyhow::Result<()> {
-    let target = existing(client, target).await?;
-    let to = Target::find(client, to, FollowLinks::Never).await?.of(name(&target), false)?;
-    in_directory(client, &to, client.link(target, to.clone()).await).await.map(drop)
+    let target = existing_path(client, target).await?;
+    let to = Target::find(client, to, FollowLinks::Never).await?.path_for(name(&target), false)?;
+    with_parent_hint(client, &to, client.link(target, to.clone()).await).await.map(drop)
 }
 
 /// Creates a symbolic link and any missing parent directories. With `replace`, overwrites an existing entry
 /// unless it is a directory.
 async fn symlink(client: &Client, target: &OsStr, to: &OsStr, replace: bool) -> anyhow::Result<()> {
-    let to = Target::find(client, to, FollowLinks::Never).await?.of(name(&path(target)), false)?;
+    let to = Target::find(client, to, FollowLinks::Never).await?.path_for(name(&path(target)), false)?;
     if replace {
-        return Ok(telling_of_made(client, &to, client.symlink(&to, target.as_bytes())).await?);
+        return Ok(report_new_parents(client, &to, client.symlink(&to, target.as_bytes())).await?);
     }
     let make = || client.make_symlink(to.clone(), target.as_bytes(), client.owner());
     let made = match make().await {
         Err(e) if e.code() == Some(Code::NotFound) => {
-            telling_of_made(client, &to, client.mkdir(parent(&to), true, 0o755)).await?;
+            report_new_parents(client, &to, client.mkdir(parent(&to), true, 0o755)).await?;
             make().await
         }
         done => done,
@@ -265,7 +275,7 @@ async fn rm(client: &Client, recursive: bool, force: bool, typed: &OsStr) -> any
         bail!("{}: a directory is deleted by its name, not as `.` or `..`", printable(typed.as_bytes()));
     }
     let found = async {
-        let full = existing(client, typed).await?;
+        let full = existing_path(client, typed).await?;
         let attr = client.lookup(&full).await?;
         anyhow::Ok((full, attr))
     };
@@ -310,7 +320,7 @@ async fn append(
         Some(text) => read_records(text.as_bytes(), lines, send),
         None => read_records(std::io::stdin().lock(), lines, send),
     });
-    let mut appender = in_directory(client, file, client.appender(file).await).await?;
+    let mut appender = with_parent_hint(client, file, client.appender(file).await).await?;
     while let Some(record) = records.recv().await {
         let offset = appender.append(&record).await?;
         if json {
@@ -342,10 +352,10 @@ fn read_records(
 
 async fn touch(client: &Client, typed: &OsStr) -> anyhow::Result<()> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_nanos() as i64;
-    let full = existing(client, typed).await?;
+    let full = existing_path(client, typed).await?;
     match client.set_attr(&full, None, Some(now)).await {
         Err(e) if e.code() == Some(Code::NotFound) => {
-            in_directory(client, &full, client.create(&full, false).await).await.map(drop)
+            with_parent_hint(client, &full, client.create(&full, false).await).await.map(drop)
         }
         done => Ok(done?),
     }

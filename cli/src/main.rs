@@ -15,13 +15,13 @@ use args::{Cairn, Command, Fs};
 use clap::CommandFactory;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::process::ExitCode;
-use support::connect::with_config;
+use support::connect::run_with_client;
 use support::find_cluster::find;
-use support::log::{Bound, Log};
+use support::log::{Log, Rotation};
 
 fn main() -> ExitCode {
     common::set_commit(env!("CAIRN_COMMIT"));
-    if tools::completions::answer_shell() {
+    if tools::completions::complete_if_requested() {
         return ExitCode::SUCCESS;
     }
     if let Err(error) = raise_open_files() {
@@ -33,8 +33,8 @@ fn main() -> ExitCode {
         return ExitCode::from(2);
     }
     let args = args::parse();
-    let has_own_log = matches!(&args.command, Command::Mount(mount) if mount.in_background && !mount.names_log() && mount.worker_of.is_none());
-    match begin(&args.command).and_then(|_log| run(args)) {
+    let has_own_log = matches!(&args.command, Command::Mount(mount) if mount.in_background && !mount.has_log_option() && mount.worker_of.is_none());
+    match init_process(&args.command).and_then(|_log| run(args)) {
         Ok(()) => {
             if has_own_log {
                 // Ignore errors: the log may belong to another user, or be gone.
@@ -61,7 +61,7 @@ fn raise_open_files() -> std::io::Result<()> {
 }
 
 /// Starts the log of a command. Servers start their own.
-fn begin(command: &Command) -> anyhow::Result<Option<Log>> {
+fn init_process(command: &Command) -> anyhow::Result<Option<Log>> {
     survive_hangups(command);
     if matches!(command, Command::Up(_) | Command::Master(_) | Command::Chunkserver(_)) {
         return Ok(None);
@@ -76,14 +76,15 @@ fn begin(command: &Command) -> anyhow::Result<Option<Log>> {
     }
     let level = match command {
         Command::Mount(_) => "warn",
-        Command::S3(_) => servers::foreground::SERVER_LOG,
+        Command::S3(_) => servers::foreground::SERVER_LOG_FILTER,
         _ => "off",
     };
     // A background mount limits the size of its own log. `cairn up` does that for its servers.
     let is_own = matches!(command, Command::Mount(mount) if mount.in_background);
-    let log = Log::start(level, if is_own { Bound::Own } else { Bound::None }).context("start the log")?;
+    let log =
+        Log::start(level, if is_own { Rotation::BySize } else { Rotation::None }).context("start the log")?;
     if matches!(command, Command::Mount(mount) if mount.worker_of.is_some()) {
-        log.ends_with_a_panic();
+        log.abort_on_panic();
     }
     Ok(Some(log))
 }
@@ -139,9 +140,9 @@ fn run(mut args: Cairn) -> anyhow::Result<()> {
         Command::Node => sim::jsonl::run(std::io::BufReader::new(std::io::stdin()), std::io::stdout()),
         Command::Mount(options) => mount::run(options, &cluster),
         Command::S3(options) => servers::s3::run(options, &cluster),
-        Command::Fs(command) => with_config(find(&cluster)?, |client| files::run(client, command, json)),
+        Command::Fs(command) => run_with_client(find(&cluster)?, |client| files::run(client, command, json)),
         Command::Snapshot { command } => {
-            with_config(find(&cluster)?, |client| files::snapshot::run(client, command, json))
+            run_with_client(find(&cluster)?, |client| files::snapshot::run(client, command, json))
         }
         Command::Admin { command } => admin::run(command, &cluster, json),
         Command::Bench(bench) => tools::benchmark::run(&cluster, bench, json),

@@ -22,18 +22,18 @@ use tokio::signal::unix::SignalKind;
 use tokio::sync::oneshot;
 
 /// How long `cairn mount` waits for the masters to reply.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(30);
+const MASTERS_TIMEOUT: Duration = Duration::from_secs(30);
 /// Delay before the user is told what the command is waiting for.
-const SAID_AFTER: Duration = Duration::from_secs(1);
+const NOTICE_DELAY: Duration = Duration::from_secs(1);
 /// Timeout for the background process to mount, including its own wait for the masters.
-const MOUNTED_WITHIN: Duration = Duration::from_secs(40);
+const MOUNT_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// A log's name uses at most this many trailing bytes of the mount point's path, since file names are limited
 /// to 255 bytes.
 const LOG_NAME_BYTES_MAX: usize = 200;
 
 /// Counting of the entries hidden by a mount stops here, since a directory can have millions.
-const HIDDEN_MAX: usize = 1000;
+const HIDDEN_ENTRIES_MAX: usize = 1000;
 
 /// Mounts the cluster, and serves until it is unmounted or the process is interrupted.
 pub fn run(mut args: Mount, cluster: &Option<String>) -> anyhow::Result<()> {
@@ -43,11 +43,11 @@ pub fn run(mut args: Mount, cluster: &Option<String>) -> anyhow::Result<()> {
     if let Some(parent) = args.die_with_parent {
         chunkserver::parent::die_with_parent(parent);
     }
-    if restart::is_wanted(&args) {
+    if restart::is_requested(&args) {
         return restart::run(args);
     }
     let (_, wait) = options::apply(&mut args)?;
-    let point = clean(&args.point)?;
+    let point = prepare_mount_point(&args.point)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(wait_for_masters(&find_cluster::find(cluster)?))?;
     // This ends the connections to the masters.
@@ -60,35 +60,35 @@ pub fn run(mut args: Mount, cluster: &Option<String>) -> anyhow::Result<()> {
     if args.detach {
         return detach(&args, &point);
     }
-    keep(point, wait, args.in_background)
+    run_keeper(point, wait, args.in_background)
 }
 
 /// Runs this process as the keeper, which holds the FUSE connection and starts workers with the same
 /// arguments.
-fn keep(point: PathBuf, wait: Duration, in_background: bool) -> anyhow::Result<()> {
+fn run_keeper(point: PathBuf, wait: Duration, in_background: bool) -> anyhow::Result<()> {
     let mut arguments: Vec<_> = std::env::args_os().collect();
     let end_of_options = arguments.iter().position(|word| word == "--").unwrap_or(arguments.len());
     arguments.insert(end_of_options, format!("--worker-of={}", std::process::id()).into());
-    let (tell, told) = oneshot::channel();
+    let (mounted_tx, mounted_rx) = oneshot::channel();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (signals, shown) =
         (runtime.block_on(async { ops::shutdown::service_signal().map(Box::pin) })?, point.clone());
     std::thread::Builder::new()
         .name("signals".into())
-        .spawn(move || runtime.block_on(end(signals, told, shown)))?;
+        .spawn(move || runtime.block_on(handle_signals(signals, mounted_rx, shown)))?;
     let announce = |mounted| {
         // In the background, only errors are logged.
         if !in_background {
             let (shown, word) = (point.display(), ops::shell::word(&point));
             print_line(format_args!("mounted on {shown}; `umount {word}` or Ctrl-C ends it"));
         }
-        if in_background && let Err(error) = background::leave_starter() {
+        if in_background && let Err(error) = background::detach_from_session() {
             tracing::warn!(%error, "the mount still belongs to the session in which it was started");
         }
-        if let Err(error) = background::tell_systemd() {
+        if let Err(error) = background::notify_systemd() {
             tracing::warn!(%error, "cannot tell systemd that the cluster is mounted");
         }
-        let _ = tell.send(mounted);
+        let _ = mounted_tx.send(mounted);
     };
     let program = std::env::current_exe()?;
     let kept = mount::keep(Plan { point: point.clone(), program, arguments, wait }, announce);
@@ -99,9 +99,9 @@ fn keep(point: PathBuf, wait: Duration, in_background: bool) -> anyhow::Result<(
 async fn wait_for_masters(config: &client::Config) -> anyhow::Result<()> {
     let ask = async |within| Client::connect(client::Config { deadline: within, ..config.clone() }).await;
     let masters = config.masters.join(", ");
-    let Err(error) = ask(SAID_AFTER).await else { return Ok(()) };
+    let Err(error) = ask(NOTICE_DELAY).await else { return Ok(()) };
     let client::Error::Unknown { last, .. } = error else { return Err(error.into()) };
-    let within = ANSWERED_WITHIN - SAID_AFTER;
+    let within = MASTERS_TIMEOUT - NOTICE_DELAY;
     eprint_line(format_args!(
         "cairn: no master answers at {masters} ({last}); trying for {} s more",
         within.as_secs()
@@ -117,7 +117,7 @@ async fn wait_for_masters(config: &client::Config) -> anyhow::Result<()> {
 
 /// Handles shutdown signals. The first unmounts lazily, so open files stay usable. The second flushes written
 /// data and stops the mount. The third exits at once.
-async fn end(
+async fn handle_signals(
     mut signals: impl Future<Output = SignalKind> + Unpin,
     mounted: oneshot::Receiver<Mounted>,
     point: PathBuf,
@@ -134,7 +134,7 @@ async fn end(
     let unmounted = tokio::task::spawn_blocking(move || unmounter.unmount()).await;
     let point = point.display();
     match unmounted.map_err(std::io::Error::other).flatten() {
-        Ok(()) if tokio::time::timeout(SAID_AFTER, again()).await.is_ok() => {}
+        Ok(()) if tokio::time::timeout(NOTICE_DELAY, again()).await.is_ok() => {}
         Ok(()) => {
             eprint_line(format_args!(
                 "cairn: {point} is unmounted, but programs still have files open there; Ctrl-C again cuts them off"
@@ -168,7 +168,7 @@ fn resolve(point: &Path) -> anyhow::Result<Option<PathBuf>> {
 
 /// Resolves and validates the mount point of a new mount. First unmounts a dead Cairn mount that still
 /// occupies it.
-fn clean(point: &Path) -> anyhow::Result<PathBuf> {
+fn prepare_mount_point(point: &Path) -> anyhow::Result<PathBuf> {
     let point = resolve(point)?
         .with_context(|| format!("{} does not exist: create the directory first", point.display()))?;
     match std::fs::metadata(&point) {
@@ -192,11 +192,13 @@ fn clean(point: &Path) -> anyhow::Result<PathBuf> {
 /// A warning if the mount point is not empty, since the mount hides its entries.
 fn warning_of_hidden_entries(point: &Path) -> Option<String> {
     let entries = std::fs::read_dir(point).ok()?.flatten();
-    let names: Vec<_> = entries.take(HIDDEN_MAX + 1).map(|entry| entry.file_name()).collect();
+    let names: Vec<_> = entries.take(HIDDEN_ENTRIES_MAX + 1).map(|entry| entry.file_name()).collect();
     let (first, shown) = (names.iter().min()?, point.display());
     let what = match names.len() {
         1 => format!("{first:?}"),
-        count if count > HIDDEN_MAX => format!("more than {HIDDEN_MAX} entries, such as {first:?}"),
+        count if count > HIDDEN_ENTRIES_MAX => {
+            format!("more than {HIDDEN_ENTRIES_MAX} entries, such as {first:?}")
+        }
         count => format!("{count} entries, such as {first:?}"),
     };
     Some(format!("warning: {shown} contains {what}: hidden until the cluster is unmounted"))
@@ -207,11 +209,11 @@ fn detach(args: &Mount, point: &Path) -> anyhow::Result<()> {
     let (log, log_path) = match &args.log {
         Some(path) => (background::open_log(path)?, path.clone()),
         None => {
-            let path = log_path(point, find_cluster::owner()?.uid);
+            let path = log_path(point, find_cluster::process_owner()?.uid);
             (background::new_log(&path)?, path)
         }
     };
-    background::start(log, &log_path, MOUNTED_WITHIN, || Ok(mount::is_mounted(point)?))?;
+    background::start(log, &log_path, MOUNT_TIMEOUT, || Ok(mount::is_mounted(point)?))?;
     let (shown, word) = (point.display(), ops::shell::word(point));
     println!("mounted on {shown}; `umount {word}` unmounts it; errors are logged to {}", log_path.display());
     Ok(())

@@ -15,7 +15,7 @@ mod translator;
 mod walk;
 
 use crate::args::{Cairn, Command, Fs};
-use crate::support::connect::with_config;
+use crate::support::connect::run_with_client;
 use crate::support::find_cluster::{self, DEFAULT_DIR};
 use crate::support::output::printable;
 use anyhow::{Context, bail};
@@ -59,7 +59,7 @@ impl WorkingDirectory {
     }
 
     /// The local path at which relative paths begin.
-    fn start(&self) -> anyhow::Result<&Path> {
+    fn base_path(&self) -> anyhow::Result<&Path> {
         let inode = |path: &Path| path.metadata().map(|meta| (meta.dev(), meta.ino()));
         let WorkingDirectory::Inside(dir) = self else {
             bail!("the working directory was deleted or unmounted; leave it, or use an absolute path")
@@ -74,7 +74,7 @@ impl WorkingDirectory {
     }
 
     /// Whether `typed` is a path relative to a working directory inside a mount.
-    fn is_start_of(&self, typed: &OsStr) -> bool {
+    fn is_base_of(&self, typed: &OsStr) -> bool {
         let first = typed.as_bytes().split(|b| *b == b'/').next().unwrap_or_default();
         // `@f7` is an inode, unless a file here has that name.
         let is_inode =
@@ -87,7 +87,7 @@ impl WorkingDirectory {
 /// cluster.
 pub fn translate(args: &mut Cairn) -> anyhow::Result<()> {
     let is_client = matches!(args.command, Command::Fs(_) | Command::Snapshot { .. } | Command::Admin { .. });
-    if !is_client && arguments::of(&mut args.command).is_empty() {
+    if !is_client && arguments::cluster_paths(&mut args.command).is_empty() {
         return Ok(());
     }
     let table = Table::read().context("read /proc/self/mountinfo")?;
@@ -100,22 +100,22 @@ pub fn translate(args: &mut Cairn) -> anyhow::Result<()> {
         // when the trash is. If the flush fails, the trash is still worth listing.
         let _ = mount.send_changes();
     }
-    let mut paths = arguments::of(&mut args.command);
-    paths.retain(|path| here.is_start_of(path.typed) || path.entered(&table).is_some());
+    let mut paths = arguments::cluster_paths(&mut args.command);
+    paths.retain(|path| here.is_base_of(path.typed) || path.entered_mount(&table).is_some());
     if is_client && args.cluster.is_none() && !Path::new(DEFAULT_DIR).exists() {
-        let mount = paths.first().and_then(|path| path.entered(&table)).or(here.mount(&table));
+        let mount = paths.first().and_then(|path| path.entered_mount(&table)).or(here.mount(&table));
         args.cluster = mount.and_then(Mount::cluster_setting);
     }
     if paths.is_empty() {
         return Ok(());
     }
-    if let Some(path) = paths.iter().find(|path| here.is_start_of(path.typed))
+    if let Some(path) = paths.iter().find(|path| here.is_base_of(path.typed))
         && matches!(here, WorkingDirectory::Gone)
     {
-        here.start().with_context(|| printable(path.typed.as_bytes()))?;
+        here.base_path().with_context(|| printable(path.typed.as_bytes()))?;
     }
     let config = find_cluster::find_silently(&args.cluster)?;
-    with_config(config, async |client| replace(Translator::new(client, &table), &here, paths).await)
+    run_with_client(config, async |client| replace(Translator::new(client, &table), &here, paths).await)
 }
 
 async fn replace(
@@ -126,8 +126,8 @@ async fn replace(
     for path in paths {
         let new = async {
             match Path::new(path.typed).is_absolute() {
-                true => translator.absolute(path.typed, path.how).await,
-                false => translator.relative(here.start()?, path.typed, path.how).await,
+                true => translator.absolute(path.typed, path.usage).await,
+                false => translator.relative(here.base_path()?, path.typed, path.usage).await,
             }
         };
         *path.typed = new.await.with_context(|| printable(path.typed.as_bytes()))?;
@@ -137,18 +137,18 @@ async fn replace(
 
 /// Where shell completion looks up the candidates for a path.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Names {
+pub enum CompletionSource {
     Cluster,
     Mount,
     Both,
 }
 
 /// Where to look for the names that complete what a user has typed.
-pub fn names_for(typed: &OsStr) -> Names {
-    let Ok(table) = Table::read() else { return Names::Cluster };
+pub fn completion_source(typed: &OsStr) -> CompletionSource {
+    let Ok(table) = Table::read() else { return CompletionSource::Cluster };
     match Path::new(typed).is_absolute() {
-        true if walk::entered(&table, typed, true).is_some() => Names::Both,
-        false if WorkingDirectory::find(&table).mount(&table).is_some() => Names::Mount,
-        _ => Names::Cluster,
+        true if walk::entered_mount(&table, typed, true).is_some() => CompletionSource::Both,
+        false if WorkingDirectory::find(&table).mount(&table).is_some() => CompletionSource::Mount,
+        _ => CompletionSource::Cluster,
     }
 }

@@ -40,14 +40,14 @@ pub struct CopyOptions {
 
 /// The existing entries of a target directory in the cluster, for `--update`.
 #[derive(Default)]
-pub struct Present(HashMap<Vec<u8>, Attr>);
+pub struct ExistingEntries(HashMap<Vec<u8>, Attr>);
 
-impl Present {
-    pub async fn list(client: &Client, dir: &[u8], options: CopyOptions) -> Present {
+impl ExistingEntries {
+    pub async fn list(client: &Client, dir: &[u8], options: CopyOptions) -> ExistingEntries {
         let listed = if options.update { client.list_exact(dir).await } else { Ok(vec![]) };
         // Treat a missing directory as empty.
         let there = listed.unwrap_or_default().into_iter().filter(|entry| !entry.known.lacks_length());
-        Present(there.map(|entry| (entry.name, entry.known.attr)).collect())
+        ExistingEntries(there.map(|entry| (entry.name, entry.known.attr)).collect())
     }
 
     /// Whether the file with this name has the same length and modification time.
@@ -73,7 +73,12 @@ pub async fn list_source(client: &Client, dir: &[u8], options: CopyOptions) -> c
 
 /// Fails if the source's length changed during the copy, which is possible while its last chunk is open.
 /// Short copies are not checked, since they reflect a very recent state.
-pub async fn refuse_grown(client: &Client, attr: &Attr, copied: u64, began: Instant) -> anyhow::Result<()> {
+pub async fn ensure_same_length(
+    client: &Client,
+    attr: &Attr,
+    copied: u64,
+    began: Instant,
+) -> anyhow::Result<()> {
     if attr.open.is_some()
         && began.elapsed() > LONG_COPY
         && client.stat(&inode_path(attr.file)).await?.length != copied
@@ -130,7 +135,7 @@ impl TransferProgress {
     }
 
     /// Sets how many bytes all files have together.
-    pub fn expect(&self, bytes: u64) {
+    pub fn set_total_bytes(&self, bytes: u64) {
         let style = ProgressStyle::with_template("{bar:30} {bytes}/{total_bytes} {bytes_per_sec} {eta}");
         self.bar.set_length(bytes);
         self.bar.set_style(style.expect("a fixed template"));
@@ -152,9 +157,9 @@ impl TransferProgress {
     }
 
     /// Waits until another file can start.
-    pub async fn wait_for_slot(&mut self, under_way: &mut ParallelFiles<u64>) -> anyhow::Result<()> {
-        while under_way.is_full()
-            && let Some(file) = under_way.done().await
+    pub async fn wait_for_slot(&mut self, in_flight: &mut ParallelFiles<u64>) -> anyhow::Result<()> {
+        while in_flight.is_full()
+            && let Some(file) = in_flight.join_next().await
         {
             self.count(file)?;
         }
@@ -162,15 +167,15 @@ impl TransferProgress {
     }
 
     /// Waits until all files are finished.
-    pub async fn all(&mut self, under_way: &mut ParallelFiles<u64>) -> anyhow::Result<()> {
-        while let Some(file) = under_way.done().await {
+    pub async fn wait_for_all(&mut self, in_flight: &mut ParallelFiles<u64>) -> anyhow::Result<()> {
+        while let Some(file) = in_flight.join_next().await {
             self.count(file)?;
         }
         Ok(())
     }
 
     /// Prints a summary. `to_stderr` is set when standard output carries file data.
-    pub fn done(self, json: bool, to_stderr: bool) -> anyhow::Result<()> {
+    pub fn finish(self, json: bool, to_stderr: bool) -> anyhow::Result<()> {
         self.bar.finish_and_clear();
         let secs = self.began.elapsed().as_secs_f64();
         if json {
@@ -179,7 +184,7 @@ impl TransferProgress {
             if to_stderr { eprintln!("{done}") } else { print(&done) }
         } else if std::io::stderr().is_terminal() {
             let rate = format_bytes((self.bytes as f64 / secs.max(1e-6)) as u64);
-            let files = count_files(self.files, self.skipped);
+            let files = format_file_counts(self.files, self.skipped);
             eprintln!("{files}, {} in {secs:.1} s ({rate}/s)", format_bytes(self.bytes));
         }
         self.failures.end()
@@ -187,7 +192,7 @@ impl TransferProgress {
 }
 
 /// How many files were copied, and how many skipped.
-pub fn count_files(files: u64, skipped: u64) -> String {
+pub fn format_file_counts(files: u64, skipped: u64) -> String {
     let files = plural(files, "file", "files");
     if skipped == 0 { files } else { format!("{files} (and {skipped} unchanged)") }
 }

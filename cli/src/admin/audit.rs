@@ -25,11 +25,11 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 /// Chunks of a file that are compared at the same time.
-const CHUNKS_UNDER_WAY: usize = 4;
+const CONCURRENT_CHUNKS: usize = 4;
 /// Number of attempts for a chunk that is written to meanwhile, or has a replica that does not answer, and
 /// the pause after the first one. Each further pause is twice as long.
-const TRIES: u32 = 6;
-const TRY_AGAIN: Duration = Duration::from_millis(100);
+const ATTEMPTS_MAX: u32 = 6;
+const FIRST_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 pub struct Options {
     /// Files before this path are skipped.
@@ -57,22 +57,22 @@ struct AuditCounts {
 /// The result of comparing a chunk's replicas.
 enum Comparison {
     /// All replicas were read.
-    Done(Compared),
+    Done(ComparedChunk),
     /// The strips of a coded chunk match their checksums, but not each other.
     WrongParity(coded::WrongParity),
     /// The chunk was deleted meanwhile.
     Gone,
     /// The chunk could not be compared, for this reason.
-    Unread(String),
+    Unreadable(String),
 }
 
-struct Compared {
+struct ComparedChunk {
     handle: ChunkHandle,
     bytes: u64,
     is_coded: bool,
     /// Stores whose data does not match its checksums.
     damaged: Vec<StoreId>,
-    sound: usize,
+    intact_count: usize,
     /// Set if the undamaged replicas differ from each other.
     difference: Option<Difference>,
 }
@@ -84,27 +84,27 @@ struct Difference {
     /// Offset of the first fragment that differs, in bytes.
     at: u64,
     /// The stores, grouped by equal data.
-    camps: Vec<Vec<StoreId>>,
+    groups: Vec<Vec<StoreId>>,
 }
 
 impl Difference {
     /// The stores that differ from a majority of replicas with equal data; none if there is no such majority.
-    fn wrong(&self) -> Vec<StoreId> {
-        let most = self.camps.iter().max_by_key(|camp| camp.len()).expect("they differ");
+    fn minority_stores(&self) -> Vec<StoreId> {
+        let most = self.groups.iter().max_by_key(|group| group.len()).expect("they differ");
         match 2 * most.len() > self.config.members.len() {
-            true => self.camps.iter().flatten().copied().filter(|m| !most.contains(m)).collect(),
+            true => self.groups.iter().flatten().copied().filter(|m| !most.contains(m)).collect(),
             false => vec![],
         }
     }
 }
 
 /// Host and data directory of each store, formatted as ` (host:/data)`.
-struct Places(BTreeMap<StoreId, String>);
+struct StoreLocations(BTreeMap<StoreId, String>);
 
-impl Places {
-    async fn of(client: &Client) -> Result<Places, Error> {
+impl StoreLocations {
+    async fn of(client: &Client) -> Result<StoreLocations, Error> {
         let details = client.store_details().await?.into_iter();
-        Ok(Places(details.map(|(id, at)| (id, format!(" ({}:{})", at.host, at.dir))).collect()))
+        Ok(StoreLocations(details.map(|(id, at)| (id, format!(" ({}:{})", at.host, at.dir))).collect()))
     }
 
     fn list(&self, stores: &[StoreId]) -> String {
@@ -120,7 +120,7 @@ struct ReadThrottle {
 }
 
 impl ReadThrottle {
-    async fn pass(&self, bytes: u64) {
+    async fn acquire(&self, bytes: u64) {
         let at = {
             let mut next = self.next.lock().await;
             let at = (*next).max(Instant::now());
@@ -136,7 +136,7 @@ pub async fn run(client: &Client, root: &[u8], options: Options) -> anyhow::Resu
     let mut found = AuditCounts::default();
     let mut at = root.to_vec();
     let done = tokio::select! {
-        done = walk(client, root, &options, &bar, &mut found, &mut at) => done,
+        done = audit_files(client, root, &options, &bar, &mut found, &mut at) => done,
         _ = tokio::signal::ctrl_c() => Err(anyhow::anyhow!("interrupted")),
     };
     bar.finish_and_clear();
@@ -151,7 +151,7 @@ pub async fn run(client: &Client, root: &[u8], options: Options) -> anyhow::Resu
         println!(
             "{}, {}, {} compared at every replica: {differ} differ, {damaged} damaged, {unread} could not be compared",
             plural(files, "file", "files"),
-            replicas::chunks(chunks),
+            replicas::format_chunks(chunks),
             format_bytes(bytes)
         );
         if coded > 0 {
@@ -167,21 +167,24 @@ pub async fn run(client: &Client, root: &[u8], options: Options) -> anyhow::Resu
     match (differ, damaged, unread) {
         (0, 0, 0) => Ok(()),
         (0, 0, _) => {
-            bail!("{} could not be compared; `cairn admin repair` may say why", replicas::chunks(unread))
+            bail!(
+                "{} could not be compared; `cairn admin repair` may say why",
+                replicas::format_chunks(unread)
+            )
         }
         (0, ..) => {
-            let chunks = replicas::chunks(damaged);
+            let chunks = replicas::format_chunks(damaged);
             bail!("{chunks} had damaged replicas or strips: audit again after `cairn admin repair --wait`")
         }
         _ => bail!(
             "{} replicas or strips that differ: docs/replace.md, \"Replicas that differ\", says what to do",
-            replicas::chunks_have(differ)
+            replicas::format_chunks_have(differ)
         ),
     }
 }
 
 /// Compares the chunks of all files.
-async fn walk(
+async fn audit_files(
     client: &Client,
     root: &[u8],
     options: &Options,
@@ -189,18 +192,18 @@ async fn walk(
     found: &mut AuditCounts,
     at: &mut Vec<u8>,
 ) -> anyhow::Result<()> {
-    let pace = ReadThrottle { rate: options.rate << 20, next: Mutex::new(Instant::now()) };
-    let places = Places::of(client).await?;
+    let throttle = ReadThrottle { rate: options.rate << 20, next: Mutex::new(Instant::now()) };
+    let places = StoreLocations::of(client).await?;
     let mut files = Files::below(client, root, options.from.as_deref()).await?;
     while let Some(AuditedFile { path, chunks }) = files.next().await? {
         at.clone_from(&path);
         bar.set_message(printable(&path));
         let compared = futures::stream::iter(chunks).map(async |handle| {
-            let verdict = compare(client, handle, &pace).await;
+            let verdict = compare(client, handle, &throttle).await;
             bar.inc(1);
             (handle, verdict)
         });
-        let mut compared = compared.buffer_unordered(CHUNKS_UNDER_WAY);
+        let mut compared = compared.buffer_unordered(CONCURRENT_CHUNKS);
         while let Some((handle, verdict)) = compared.next().await {
             match verdict {
                 Comparison::Gone => continue,
@@ -208,30 +211,33 @@ async fn walk(
                     found.coded += u64::from(compared.is_coded && compared.damaged.is_empty());
                     if !compared.damaged.is_empty() {
                         found.damaged += 1;
-                        tell_damage(&path, &compared, &places, options.json);
+                        print_damage(&path, &compared, &places, options.json);
                     }
                     match &compared.difference {
                         None => found.bytes += compared.bytes,
                         Some(difference) => {
                             found.differ += 1;
                             if let Some(dir) = &options.save {
-                                save(client, dir, difference).await?;
+                                save_versions(client, dir, difference).await?;
                             }
                             let repaired =
                                 if options.repair { repair(client, difference).await? } else { None };
-                            tell_difference(&path, difference, &places, repaired, options.json);
+                            print_difference(&path, difference, &places, repaired, options.json);
                         }
                     }
                 }
                 Comparison::WrongParity(wrong) => {
                     found.differ += 1;
-                    let mending =
-                        if options.repair { wrong.mend(client).await? } else { coded::Mending::NotAsked };
-                    wrong.tell(&path, &places, mending, options.json);
+                    let rebuild = if options.repair {
+                        wrong.request_rebuild(client).await?
+                    } else {
+                        coded::RebuildStatus::NotRequested
+                    };
+                    wrong.print(&path, &places, rebuild, options.json);
                 }
-                Comparison::Unread(why) => {
+                Comparison::Unreadable(why) => {
                     found.unread += 1;
-                    tell_unread(&path, handle, &why, options.json);
+                    print_unreadable(&path, handle, &why, options.json);
                 }
             }
             found.chunks += 1;
@@ -246,11 +252,11 @@ fn is_gone(e: &Error) -> bool {
 }
 
 /// Compares the replicas of a chunk. Tries again if the chunk is written to meanwhile.
-async fn compare(client: &Client, handle: ChunkHandle, pace: &ReadThrottle) -> Comparison {
-    let mut pause = TRY_AGAIN;
+async fn compare(client: &Client, handle: ChunkHandle, throttle: &ReadThrottle) -> Comparison {
+    let mut pause = FIRST_RETRY_DELAY;
     let mut why = String::new();
     for _ in 0..TRIES {
-        match compare_once(client, handle, pace).await {
+        match compare_once(client, handle, throttle).await {
             Ok(Some(verdict)) => return verdict,
             Ok(None) => why = "it is written to all the time".into(),
             Err(e) if is_gone(&e) => return Comparison::Gone,
@@ -259,7 +265,7 @@ async fn compare(client: &Client, handle: ChunkHandle, pace: &ReadThrottle) -> C
         tokio::time::sleep(pause).await;
         pause *= 2;
     }
-    Comparison::Unread(why)
+    Comparison::Unreadable(why)
 }
 
 /// Compares the replicas of a chunk. Returns `None` if a concurrent write or reconfiguration invalidates the
@@ -267,11 +273,11 @@ async fn compare(client: &Client, handle: ChunkHandle, pace: &ReadThrottle) -> C
 async fn compare_once(
     client: &Client,
     handle: ChunkHandle,
-    pace: &ReadThrottle,
+    throttle: &ReadThrottle,
 ) -> Result<Option<Comparison>, Error> {
     let config = client.config(handle).await?;
     if let Some(code) = config.code() {
-        return coded::check_once(client, code, &config, pace).await.map(Some);
+        return coded::check_once(client, code, &config, throttle).await.map(Some);
     }
     let before = client.replica(&config, config.primary).await?;
     // Replicas discard truncated data asynchronously, so compare only up to the sealed length.
@@ -282,7 +288,7 @@ async fn compare_once(
     let mut at = 0;
     while at < length && !served.is_empty() {
         let len = (length - at).min(PIECE_BYTES_MAX as u64);
-        pace.pass(len * served.len() as u64).await;
+        throttle.acquire(len * served.len() as u64).await;
         let reads = served.keys().map(async |member| {
             match client.read_replica(&config, *member, at, len as u32).await {
                 Ok(bytes) => Ok((*member, Some(bytes.concat()))),
@@ -304,19 +310,19 @@ async fn compare_once(
         }
         at += len;
     }
-    let (handle, bytes, sound) = (config.handle, length, served.len());
-    let mut camps: BTreeMap<Vec<u8>, Vec<StoreId>> = BTreeMap::new();
+    let (handle, bytes, intact_count) = (config.handle, length, served.len());
+    let mut groups: BTreeMap<Vec<u8>, Vec<StoreId>> = BTreeMap::new();
     for (member, digest) in served {
-        camps.entry(digest).or_default().push(member);
+        groups.entry(digest).or_default().push(member);
     }
     // A replica that differed may have turned out to be damaged.
-    let Some(at) = differ_at.filter(|_| camps.len() > 1) else {
-        return Ok(Some(Comparison::Done(Compared {
+    let Some(at) = differ_at.filter(|_| groups.len() > 1) else {
+        return Ok(Some(Comparison::Done(ComparedChunk {
             handle,
             bytes,
             is_coded: false,
             damaged,
-            sound,
+            intact_count,
             difference: None,
         })));
     };
@@ -324,22 +330,29 @@ async fn compare_once(
     if after.committed != before.committed || client.config(handle).await?.epoch != config.epoch {
         return Ok(None);
     }
-    let camps = camps.into_values().collect();
-    let difference = Some(Difference { config, length: bytes, at, camps });
-    Ok(Some(Comparison::Done(Compared { handle, bytes, is_coded: false, damaged, sound, difference })))
+    let groups = groups.into_values().collect();
+    let difference = Some(Difference { config, length: bytes, at, groups });
+    Ok(Some(Comparison::Done(ComparedChunk {
+        handle,
+        bytes,
+        is_coded: false,
+        damaged,
+        intact_count,
+        difference,
+    })))
 }
 
 /// Writes each version of a chunk to a file that is named after the chunk and the stores with this version.
-async fn save(client: &Client, dir: &Path, difference: &Difference) -> anyhow::Result<()> {
+async fn save_versions(client: &Client, dir: &Path, difference: &Difference) -> anyhow::Result<()> {
     std::fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
-    let Difference { config, length, camps, .. } = difference;
-    for camp in camps {
-        let stores = camp.iter().map(|s| s.to_string()).collect::<Vec<_>>().join("-");
+    let Difference { config, length, groups, .. } = difference;
+    for group in groups {
+        let stores = group.iter().map(|s| s.to_string()).collect::<Vec<_>>().join("-");
         let path = dir.join(format!("{}-{stores}", config.handle));
         let mut file = File::create(&path).with_context(|| format!("create {}", path.display()))?;
         for at in (0..*length).step_by(PIECE_BYTES_MAX) {
             let len = (length - at).min(PIECE_BYTES_MAX as u64) as u32;
-            for bytes in client.read_replica(config, camp[0], at, len).await? {
+            for bytes in client.read_replica(config, group[0], at, len).await? {
                 file.write_all(&bytes).with_context(|| format!("write {}", path.display()))?;
             }
         }
@@ -351,27 +364,27 @@ async fn save(client: &Client, dir: &Path, difference: &Difference) -> anyhow::R
 /// to wait for the next audit.
 async fn repair(client: &Client, difference: &Difference) -> Result<Option<StoreId>, Error> {
     let ChunkConfig { handle, epoch, .. } = difference.config;
-    let wrong = difference.wrong().first().copied();
+    let wrong = difference.minority_stores().first().copied();
     if let Some(store) = wrong {
         client.condemn(handle, epoch, store).await?;
     }
     Ok(wrong)
 }
 
-fn tell_unread(path: &[u8], handle: ChunkHandle, why: &str, json: bool) {
+fn print_unreadable(path: &[u8], handle: ChunkHandle, why: &str, json: bool) {
     let text = format!("{}: {handle} could not be compared: {why}", printable(path));
     print_as(json, &json!({"path": printable(path), "handle": handle.to_string(), "unread": why}), text);
 }
 
-fn tell_damage(path: &[u8], found: &Compared, places: &Places, json: bool) {
-    let Compared { handle, is_coded, damaged, sound, .. } = found;
+fn print_damage(path: &[u8], found: &ComparedChunk, places: &StoreLocations, json: bool) {
+    let ComparedChunk { handle, is_coded, damaged, intact_count, .. } = found;
     let path = printable(path);
     if json {
         let damaged: Vec<_> = damaged.iter().map(|s| s.0).collect();
         return print(&json!({"path": path, "handle": handle.to_string(), "damaged": damaged}));
     }
     println!("{path}: {handle} does not match its checksums on {}", places.list(damaged));
-    match sound {
+    match intact_count {
         _ if *is_coded => {
             println!("  Cairn rebuilds this strip from the others: `cairn admin explain {handle}` shows that")
         }
@@ -380,20 +393,27 @@ fn tell_damage(path: &[u8], found: &Compared, places: &Places, json: bool) {
     }
 }
 
-fn tell_difference(path: &[u8], found: &Difference, places: &Places, repaired: Option<StoreId>, json: bool) {
+fn print_difference(
+    path: &[u8],
+    found: &Difference,
+    places: &StoreLocations,
+    repaired: Option<StoreId>,
+    json: bool,
+) {
     let handle = found.config.handle;
-    let wrong = found.wrong();
+    let wrong = found.minority_stores();
     let ids = |stores: &[StoreId]| stores.iter().map(|s| s.0).collect::<Vec<_>>();
     if json {
-        let camps: Vec<_> = found.camps.iter().map(|camp| ids(camp)).collect();
+        let groups: Vec<_> = found.groups.iter().map(|group| ids(group)).collect();
         return print(
-            &json!({"path": printable(path), "handle": handle.to_string(), "at": found.at, "camps": camps,
+            &json!({"path": printable(path), "handle": handle.to_string(), "at": found.at, "camps": groups,
             "wrong": ids(&wrong), "made_anew": repaired.map(|s| s.0)}),
         );
     }
-    let camps = found.camps.iter().map(|camp| replicas::names(camp)).collect::<Vec<_>>().join(" | ");
+    let groups =
+        found.groups.iter().map(|group| replicas::format_stores(group)).collect::<Vec<_>>().join(" | ");
     let (path, at) = (printable(path), found.at);
-    println!("{path}: the replicas of {handle} differ, first at byte {at} of the chunk: {camps}");
+    println!("{path}: the replicas of {handle} differ, first at byte {at} of the chunk: {groups}");
     match repaired {
         Some(store) => println!("  {store} gets a new copy"),
         None if wrong.is_empty() => println!(

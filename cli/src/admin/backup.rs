@@ -1,7 +1,7 @@
 //! `cairn admin backup`: writes a copy of the masters' state to a file, completely or not at all.
 
 use crate::support::output::{format_bytes, format_time, print, with_seconds};
-use crate::transfer::destination::{Partial, dir_of};
+use crate::transfer::destination::{PartialFile, dir_of};
 use crate::transfer::until_interrupted;
 use anyhow::{Context, bail, ensure};
 use client::Client;
@@ -12,15 +12,15 @@ use std::io::{Seek, Write};
 use std::path::Path;
 
 /// Maximum number of attempts. A change of leader restarts the download.
-const TRIES: u32 = 5;
+const ATTEMPTS_MAX: u32 = 5;
 
 pub async fn run(client: &Client, path: &Path, replace: bool, json: bool) -> anyhow::Result<()> {
     ensure!(!path.is_dir(), "{} is a directory: give the name of a file", path.display());
-    ensure!(replace || path.symlink_metadata().is_err(), exists(path));
+    ensure!(replace || path.symlink_metadata().is_err(), exists_message(path));
     // The backup is readable only by this user, since it contains the names of all files.
-    let (part, file) = Partial::file(path)?;
+    let (part, file) = PartialFile::file(path)?;
     // If interrupted, an incomplete file is removed.
-    let (bytes, made) = until_interrupted(make(client, file, part, path, replace)).await?;
+    let (bytes, made) = until_interrupted(write_verified(client, file, part, path, replace)).await?;
     match json {
         true => print(&with_seconds(
             json!({"file": path.to_string_lossy(), "bytes": bytes, "cluster": made.cluster.to_string(),
@@ -34,15 +34,15 @@ pub async fn run(client: &Client, path: &Path, replace: bool, json: bool) -> any
     Ok(())
 }
 
-fn exists(path: &Path) -> String {
+fn exists_message(path: &Path) -> String {
     format!("{} exists; --replace overwrites it", path.display())
 }
 
 /// Writes the copy, verifies it, and gives it its final name.
-async fn make(
+async fn write_verified(
     client: &Client,
     mut file: File,
-    part: Partial,
+    part: PartialFile,
     path: &Path,
     replace: bool,
 ) -> anyhow::Result<(u64, master::backup::Description)> {
@@ -51,7 +51,7 @@ async fn make(
     let made = master::backup::verify(part.path())?;
     // A file of this name may have been created meanwhile.
     let renamed = if replace { part.rename().map(|()| true) } else { part.rename_if_free() };
-    ensure!(renamed.with_context(|| format!("make {}", path.display()))?, exists(path));
+    ensure!(renamed.with_context(|| format!("make {}", path.display()))?, exists_message(path));
     File::open(dir_of(path))?.sync_all()?;
     Ok((bytes, made))
 }

@@ -26,7 +26,7 @@ pub async fn clients(client: &Client, command: ClientCommand, json: bool) -> any
             let clients = members.iter().filter(|member| matches!(member.who, Principal::Client(_)));
             show(client, clients, json).await?;
             let keys = client.list_s3_keys(None).await?;
-            let roots = Roots::find(client, keys.iter().map(|key| key.root)).await?;
+            let roots = RootPaths::find(client, keys.iter().map(|key| key.root)).await?;
             keys.iter().for_each(|key| s3_keys::show(key, &roots, json));
             Ok(())
         }
@@ -83,7 +83,7 @@ pub async fn certificates(client: &Client, command: Option<CertsCommand>, json: 
 }
 
 /// The directory to which a client shall be limited: its id, and its path for the credential file.
-async fn directory(client: &Client, typed: &OsStr) -> anyhow::Result<(FileId, String)> {
+async fn resolve_root(client: &Client, typed: &OsStr) -> anyhow::Result<(FileId, String)> {
     let (path, attr) = follow(client, typed).await?;
     ensure!(attr.kind == FileKind::Directory, "--path {}: not a directory", printable(&path));
     // A credential file must be UTF-8. If the path is not, the directory is named by its id.
@@ -104,10 +104,10 @@ async fn add(client: &Client, new: &NewClient, keeps_history: bool, json: bool) 
         bail!("{name:?}: the name of a client is not empty, and contains no slash");
     }
     if new.s3 || new.gateway {
-        s3_keys::need_certificates(client)?;
+        s3_keys::ensure_certificate(client)?;
     }
     let directory = match &new.path {
-        Some(path) => Some(directory(client, path).await?),
+        Some(path) => Some(resolve_root(client, path).await?),
         None => None,
     };
     let root = directory.as_ref().map_or(FileId::ROOT, |(root, _)| *root);
@@ -118,16 +118,17 @@ async fn add(client: &Client, new: &NewClient, keeps_history: bool, json: bool) 
         bail!("--path /: this is the whole cluster; leave the option out");
     }
     let role = match new.gateway {
-        true => Role::Gateway { root, ms: new.ms() },
-        false if keeps_history => Role::HistoryKeeper { root, ms: new.ms() },
-        false => {
-            Role::Client { rights: Rights { root, write: !new.read_only, admin: new.admin }, ms: new.ms() }
-        }
+        true => Role::Gateway { root, ms: new.lifetime_ms() },
+        false if keeps_history => Role::HistoryKeeper { root, ms: new.lifetime_ms() },
+        false => Role::Client {
+            rights: Rights { root, write: !new.read_only, admin: new.admin },
+            ms: new.lifetime_ms(),
+        },
     };
-    let (path, file) = begin_file(name, "toml")?;
+    let (path, file) = prepare_credential_file(name, "toml")?;
     let (who, credential) = client.admit(name, role).await?;
     let credential = ClientFile { path: directory.map(|(_, path)| path), ..credential };
-    finish_file(client, who, name, file, &toml::to_string(&credential)?).await?;
+    write_credential_file(client, who, name, file, &toml::to_string(&credential)?).await?;
     match json {
         true => print(&json!({"member": who.to_string(), "name": name, "file": path})),
         false => println!(
@@ -148,7 +149,7 @@ async fn add(client: &Client, new: &NewClient, keeps_history: bool, json: bool) 
 }
 
 /// Prepares the credential file before the client is added, so that no client is added without a file.
-pub fn begin_file(name: &str, extension: &str) -> anyhow::Result<(PathBuf, NewPrivateFile)> {
+pub fn prepare_credential_file(name: &str, extension: &str) -> anyhow::Result<(PathBuf, NewPrivateFile)> {
     let path = PathBuf::from(format!("{name}.{extension}"));
     if path.symlink_metadata().is_ok() {
         bail!(
@@ -161,7 +162,7 @@ pub fn begin_file(name: &str, extension: &str) -> anyhow::Result<(PathBuf, NewPr
 }
 
 /// Writes the file of a client that was just added. If that fails, the client is removed.
-pub async fn finish_file(
+pub async fn write_credential_file(
     client: &Client,
     who: Principal,
     name: &str,
@@ -199,17 +200,17 @@ async fn remove(client: &Client, who: Principal, name: &str, json: bool) -> anyh
 }
 
 /// Formats the expiry of a client's access as a suffix for the client list.
-pub fn ends_in(ms: Option<u64>) -> String {
+pub fn format_expiry(ms: Option<u64>) -> String {
     ms.map_or(String::new(), |ms| format!(", ends in {:.1} days", ms as f64 / DAY_MS as f64))
 }
 
 /// The paths of the directories to which members are limited.
-pub struct Roots(BTreeMap<FileId, Vec<u8>>);
+pub struct RootPaths(BTreeMap<FileId, Vec<u8>>);
 
-impl Roots {
-    async fn find(client: &Client, roots: impl Iterator<Item = FileId>) -> client::Result<Roots> {
+impl RootPaths {
+    async fn find(client: &Client, roots: impl Iterator<Item = FileId>) -> client::Result<RootPaths> {
         let roots: Vec<FileId> = BTreeSet::from_iter(roots).into_iter().collect();
-        Ok(Roots(client.paths_of_directories(&roots).await?))
+        Ok(RootPaths(client.paths_of_directories(&roots).await?))
     }
 
     /// The path of `root`. `None` if the directory is deleted, or if the masters are too old to report paths.
@@ -229,7 +230,8 @@ async fn show<'a>(
     json: bool,
 ) -> anyhow::Result<()> {
     let (gateways, keepers) = (client.gateways().await?, client.history_keepers().await?);
-    let roots = Roots::find(client, members.clone().filter_map(|member| Some(member.rights?.root))).await?;
+    let roots =
+        RootPaths::find(client, members.clone().filter_map(|member| Some(member.rights?.root))).await?;
     let loads = client.client_loads().await?.unwrap_or_default();
     for MemberItem { who, key, name, rights, ms, last_use, is_outdated } in members {
         let root = rights.map(|rights| rights.root).filter(|root| *root != FileId::ROOT);
@@ -260,18 +262,18 @@ async fn show<'a>(
             Some((addr, ms)) => format!("used {} s ago from {addr}", ms / 1000),
             None => "not used since this master leads".into(),
         };
-        let end = ends_in(*ms);
+        let end = format_expiry(*ms);
         let within = root.map_or(String::new(), |root| format!(", only in {}", roots.name(root)));
         let keeps = if keeps_history { ", keeps history" } else { "" };
         let old = if *is_outdated { ", has an old certificate" } else { "" };
-        let connected = connections(&Vec::from_iter(connected));
+        let connected = format_connections(&Vec::from_iter(connected));
         println!("{:<9} {name:<20} {may:<15} {used}{within}{keeps}{end}{old}{connected}", who.to_string());
     }
     Ok(())
 }
 
 /// Formats the connected processes of a client as a suffix for the client list.
-fn connections(loads: &[&ClientLoad]) -> String {
+fn format_connections(loads: &[&ClientLoad]) -> String {
     const NAMED_MAX: usize = 3;
     let named = loads.iter().take(NAMED_MAX).map(|load| match load.process {
         Some(_) => format!("; connected from {}: {}, version {}", load.place(), load.program(), load.build()),

@@ -2,7 +2,7 @@
 
 use crate::admin::replicas::view_json;
 use crate::admin::strips;
-use crate::files::regular;
+use crate::files::ensure_regular;
 use crate::support::output::{eprint_line, print, print_as};
 use client::{Client, ErasureCode};
 use common::wire::client_master::ChunkInfo;
@@ -12,7 +12,7 @@ use serde_json::json;
 use std::time::Duration;
 
 /// Timeout for getting a chunk's length from its primary.
-const LENGTH_WITHIN: Duration = Duration::from_secs(2);
+const LENGTH_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn rack(stores: &[StoreInfo], id: StoreId) -> &str {
     stores.iter().find(|s| s.store == id).map_or("?", |s| s.rack.as_str())
@@ -20,8 +20,8 @@ fn rack(stores: &[StoreInfo], id: StoreId) -> &str {
 
 pub async fn list(client: &Client, file: &[u8], json: bool) -> anyhow::Result<()> {
     let attr = client.lookup(file).await?;
-    regular(file, &attr)?;
-    let layout = match tokio::time::timeout(LENGTH_WITHIN, client.layout(attr.file)).await {
+    ensure_regular(file, &attr)?;
+    let layout = match tokio::time::timeout(LENGTH_TIMEOUT, client.layout(attr.file)).await {
         Ok(layout) => layout?,
         Err(_) => {
             eprint_line(format_args!(
@@ -87,7 +87,7 @@ pub async fn list(client: &Client, file: &[u8], json: bool) -> anyhow::Result<()
 
 pub async fn locate(client: &Client, file: &[u8], offset: u64, json: bool) -> anyhow::Result<()> {
     let attr = client.lookup(file).await?;
-    regular(file, &attr)?;
+    ensure_regular(file, &attr)?;
     let layout = client.layout(attr.file).await?;
     let stores = client.stores().await?;
     let Some(span) = layout.spans(offset, 1, 1).into_iter().next() else {

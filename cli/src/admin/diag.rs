@@ -32,11 +32,11 @@ const COMMANDS: [(&str, &[&str], bool); 9] = [
     ("doctor.txt", &["admin", "doctor"], false),
 ];
 /// Timeout for each of `COMMANDS`.
-const COMMAND_LIMIT: Duration = Duration::from_secs(60);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// At most this many bytes are collected from the end of each log.
 const LOG_BYTES_MAX: u64 = 8 * 1024 * 1024;
 /// Arguments with which `journalctl` prints the logs of Cairn's services.
-const JOURNAL: [&str; 7] = [
+const JOURNALCTL_ARGS: [&str; 7] = [
     "--no-pager",
     "--output=short-iso",
     "--lines=50000",
@@ -46,17 +46,17 @@ const JOURNAL: [&str; 7] = [
     "cairn-chunkserver",
 ];
 /// Timeout for fetching a server's metrics, and for resolving paths to file ids.
-const ANSWER_LIMIT: Duration = Duration::from_secs(5);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of a server's metrics in bytes.
 const METRICS_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// Maximum number of paths that are replaced by ids.
 const IDS_MAX: usize = 100;
 
 /// A file of the archive.
-struct Part {
+struct ArchiveFile {
     name: String,
     text: String,
-    has_names: bool,
+    has_paths: bool,
 }
 
 /// Writes the archive.
@@ -77,11 +77,11 @@ pub async fn run(
     let mut cleaner = None;
     if !names {
         let local = local_directories(cluster, &configs);
-        cleaner = Some(NameCleaner { local, ids: ids(cluster, &parts).await });
+        cleaner = Some(NameCleaner { local, ids: resolve_file_ids(cluster, &parts).await });
     }
     for part in &mut parts {
         part.text = without_secrets(&part.text);
-        if let Some(cleaner) = cleaner.as_ref().filter(|_| part.has_names) {
+        if let Some(cleaner) = cleaner.as_ref().filter(|_| part.has_paths) {
             part.text = cleaner.clean(&part.text);
         }
     }
@@ -100,7 +100,7 @@ pub async fn run(
 }
 
 /// The directories of the servers that `cairn up` started on this machine.
-fn servers_of_up(cluster: &Option<String>) -> Vec<PathBuf> {
+fn local_server_dirs(cluster: &Option<String>) -> Vec<PathBuf> {
     let dir = find_cluster::cluster_dir(cluster);
     let entries = dir.and_then(|dir| std::fs::read_dir(dir).ok()).into_iter().flatten().flatten();
     let mut servers: Vec<PathBuf> = entries.map(|entry| entry.path()).filter(|path| path.is_dir()).collect();
@@ -110,11 +110,11 @@ fn servers_of_up(cluster: &Option<String>) -> Vec<PathBuf> {
 
 /// Paths of the servers' configuration files on this machine.
 fn configs(cluster: &Option<String>) -> Vec<PathBuf> {
-    let of_up = servers_of_up(cluster).into_iter().map(|dir| dir.join("config.toml"));
-    doctor::configs_or_usual(&[]).into_iter().chain(of_up.filter(|path| path.is_file())).collect()
+    let of_up = local_server_dirs(cluster).into_iter().map(|dir| dir.join("config.toml"));
+    doctor::configs_or_default(&[]).into_iter().chain(of_up.filter(|path| path.is_file())).collect()
 }
 
-fn table(config: &Path) -> toml::Table {
+fn read_toml(config: &Path) -> toml::Table {
     std::fs::read_to_string(config).ok().and_then(|text| toml::from_str(&text).ok()).unwrap_or_default()
 }
 
@@ -122,7 +122,7 @@ fn table(config: &Path) -> toml::Table {
 fn local_directories(cluster: &Option<String>, configs: &[PathBuf]) -> Vec<String> {
     let mut found: Vec<String> = vec!["/etc/cairn".into()];
     for config in configs {
-        let table = table(config);
+        let table = read_toml(config);
         let data = table.get("data").and_then(|data| data.as_array()).into_iter().flatten();
         let named = table.get("dir").into_iter().chain(data).filter_map(|dir| dir.as_str());
         found.extend(named.filter(|dir| dir.starts_with('/')).map(str::to_owned));
@@ -132,42 +132,42 @@ fn local_directories(cluster: &Option<String>, configs: &[PathBuf]) -> Vec<Strin
     found
 }
 
-async fn collect(cluster: &Option<String>, configs: &[PathBuf]) -> Vec<Part> {
+async fn collect(cluster: &Option<String>, configs: &[PathBuf]) -> Vec<ArchiveFile> {
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let version = format!("cairn {}\nLinux {release}", common::version());
-    let mut parts = vec![Part { name: "version.txt".into(), text: version, has_names: false }];
+    let mut parts = vec![ArchiveFile { name: "version.txt".into(), text: version, has_paths: false }];
     // Run the commands concurrently: if the masters are down, each command waits until its deadline.
-    let commands = COMMANDS.map(|(name, args, has_names)| async move {
-        Part { name: name.into(), text: own_command(cluster, args).await, has_names }
+    let commands = COMMANDS.map(|(name, args, has_paths)| async move {
+        ArchiveFile { name: name.into(), text: cairn_output(cluster, args).await, has_paths }
     });
     parts.extend(futures::future::join_all(commands).await);
     for (number, config) in (1..).zip(configs) {
         let text = std::fs::read_to_string(config).unwrap_or_else(|error| error.to_string());
         let text = format!("# {}\n{text}", config.display());
-        parts.push(Part { name: format!("config/{number}.toml"), text, has_names: false });
-        if let Some(addr) = table(config).get("http").and_then(|addr| addr.as_str()) {
+        parts.push(ArchiveFile { name: format!("config/{number}.toml"), text, has_paths: false });
+        if let Some(addr) = read_toml(config).get("http").and_then(|addr| addr.as_str()) {
             let text = metrics(addr).await.unwrap_or_else(|error| format!("{addr}: {error:#}\n"));
-            parts.push(Part { name: format!("metrics/{number}.txt"), text, has_names: false });
+            parts.push(ArchiveFile { name: format!("metrics/{number}.txt"), text, has_paths: false });
         }
     }
-    for dir in servers_of_up(cluster) {
+    for dir in local_server_dirs(cluster) {
         let log = dir.join("log.txt");
         if log.is_file() {
             let name = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
-            let text = end_of(&log).unwrap_or_else(|error| error.to_string());
-            parts.push(Part { name: format!("log/{name}.txt"), text, has_names: true });
+            let text = read_tail(&log).unwrap_or_else(|error| error.to_string());
+            parts.push(ArchiveFile { name: format!("log/{name}.txt"), text, has_paths: true });
         }
     }
-    if doctor::CONFIGS.iter().any(|config| Path::new(config).exists()) {
-        let text = output("journalctl".as_ref(), Vec::from(JOURNAL.map(String::from))).await;
-        parts.push(Part { name: "log/services.txt".into(), text, has_names: true });
+    if doctor::DEFAULT_CONFIGS.iter().any(|config| Path::new(config).exists()) {
+        let text = output("journalctl".as_ref(), Vec::from(JOURNALCTL_ARGS.map(String::from))).await;
+        parts.push(ArchiveFile { name: "log/services.txt".into(), text, has_paths: true });
     }
     parts
 }
 
 /// Runs a `cairn` command and returns its output. A subprocess is used so that a crash or hang does not stop
 /// the collection.
-async fn own_command(cluster: &Option<String>, args: &[&str]) -> String {
+async fn cairn_output(cluster: &Option<String>, args: &[&str]) -> String {
     let program = match std::env::current_exe() {
         Ok(program) => program,
         Err(error) => return format!("cannot find this program: {error}\n"),
@@ -179,10 +179,10 @@ async fn own_command(cluster: &Option<String>, args: &[&str]) -> String {
 async fn output(program: &Path, args: Vec<String>) -> String {
     let mut command = tokio::process::Command::new(program);
     command.args(&args).stdin(Stdio::null()).kill_on_drop(true);
-    match tokio::time::timeout(COMMAND_LIMIT, command.output()).await {
+    match tokio::time::timeout(COMMAND_TIMEOUT, command.output()).await {
         Ok(Ok(out)) => String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned(),
         Ok(Err(error)) => format!("cannot run {}: {error}\n", program.display()),
-        Err(_) => format!("no result within {} s\n", COMMAND_LIMIT.as_secs()),
+        Err(_) => format!("no result within {} s\n", COMMAND_TIMEOUT.as_secs()),
     }
 }
 
@@ -195,13 +195,13 @@ async fn metrics(addr: &str) -> anyhow::Result<String> {
         stream.take(METRICS_BYTES_MAX).read_to_end(&mut response).await?;
         std::io::Result::Ok(response)
     };
-    let response = tokio::time::timeout(ANSWER_LIMIT, fetch).await.context("no answer")??;
+    let response = tokio::time::timeout(REPLY_TIMEOUT, fetch).await.context("no answer")??;
     let response = String::from_utf8_lossy(&response);
     let (_, body) = response.split_once("\r\n\r\n").context("the answer is incomplete")?;
     Ok(body.to_owned())
 }
 
-fn end_of(log: &Path) -> std::io::Result<String> {
+fn read_tail(log: &Path) -> std::io::Result<String> {
     let mut file = File::open(log)?;
     let start = file.metadata()?.len().saturating_sub(LOG_BYTES_MAX);
     file.seek(SeekFrom::Start(start))?;
@@ -215,12 +215,12 @@ fn end_of(log: &Path) -> std::io::Result<String> {
 }
 
 /// Resolves the paths in the commands' output to file ids. Empty if the masters are unreachable.
-async fn ids(cluster: &Option<String>, parts: &[Part]) -> BTreeMap<String, String> {
-    let of_commands = parts.iter().filter(|part| part.has_names && part.name.ends_with(".json"));
+async fn resolve_file_ids(cluster: &Option<String>, parts: &[ArchiveFile]) -> BTreeMap<String, String> {
+    let of_commands = parts.iter().filter(|part| part.has_paths && part.name.ends_with(".json"));
     let paths: BTreeSet<String> = of_commands.flat_map(|part| quoted_paths(&part.text)).collect();
     let mut found = BTreeMap::new();
     let config = find_cluster::find(cluster).ok().filter(|_| !paths.is_empty());
-    let client = config.and_then(|config| Client::new(Config { deadline: ANSWER_LIMIT, ..config }).ok());
+    let client = config.and_then(|config| Client::new(Config { deadline: REPLY_TIMEOUT, ..config }).ok());
     let Some(client) = client else { return found };
     let look = async {
         for path in paths.into_iter().take(IDS_MAX) {
@@ -230,13 +230,13 @@ async fn ids(cluster: &Option<String>, parts: &[Part]) -> BTreeMap<String, Strin
         }
     };
     // A timeout is harmless: paths without a known id are redacted, too.
-    let _ = tokio::time::timeout(ANSWER_LIMIT, look).await;
+    let _ = tokio::time::timeout(REPLY_TIMEOUT, look).await;
     found
 }
 
 /// Packs the parts into a new file that only its owner can read. The program `tar` is on every system for which
 /// Cairn is built.
-fn write(file: &Path, top: &str, parts: &[Part]) -> anyhow::Result<()> {
+fn write(file: &Path, top: &str, parts: &[ArchiveFile]) -> anyhow::Result<()> {
     let dir = tempfile::tempdir().context("make a temporary directory")?;
     for part in parts {
         let path = dir.path().join(top).join(&part.name);
@@ -267,7 +267,8 @@ mod tests {
     fn an_archive_is_private_and_replaces_nothing() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("a.tar.gz");
-        let part = |name: &str| Part { name: name.into(), text: format!("this is {name}"), has_names: false };
+        let part =
+            |name: &str| ArchiveFile { name: name.into(), text: format!("this is {name}"), has_paths: false };
         let parts = [part("one.txt"), part("log/two.txt")];
         write(&file, "top", &parts).unwrap();
         assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);

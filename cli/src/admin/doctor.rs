@@ -18,16 +18,16 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 /// The usual paths of the servers' configurations, as in `docs/deploy.md`.
-pub const CONFIGS: [&str; 2] = ["/etc/cairn/master.toml", "/etc/cairn/chunkserver.toml"];
+pub const DEFAULT_CONFIGS: [&str; 2] = ["/etc/cairn/master.toml", "/etc/cairn/chunkserver.toml"];
 /// Number and size of the test writes.
-const WRITES: u64 = 200;
+const TEST_WRITES: u64 = 200;
 const WRITE_BYTES: u64 = 4096;
 /// After this time, no further test write begins.
-const WRITES_LIMIT: Duration = Duration::from_secs(10);
+const WRITE_TEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for each check of a disk.
-const DISK_LIMIT: Duration = Duration::from_secs(20);
+const DISK_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time limit for a connection, and for the list of stores.
-const CONNECT_LIMIT: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of stores to which the network is tested.
 const STORES_MAX: usize = 64;
 
@@ -47,10 +47,10 @@ impl Server {
 
 /// The directories and addresses in the configurations.
 #[derive(Default)]
-struct Named {
+struct CheckTargets {
     directories: Vec<(Role, PathBuf)>,
     /// Addresses at which servers of this machine listen.
-    own: Vec<String>,
+    listen_addrs: Vec<String>,
     masters: BTreeSet<String>,
     /// The number of stores of the largest chunkserver.
     stores: u64,
@@ -69,9 +69,9 @@ pub async fn run(cluster: &Option<String>, configs: &[PathBuf], json: bool) -> a
 }
 
 /// The given configurations, or else those that exist at the usual places.
-pub fn configs_or_usual(configs: &[PathBuf]) -> Vec<PathBuf> {
+pub fn configs_or_default(configs: &[PathBuf]) -> Vec<PathBuf> {
     match configs {
-        [] => CONFIGS.iter().map(PathBuf::from).filter(|path| path.exists()).collect(),
+        [] => DEFAULT_CONFIGS.iter().map(PathBuf::from).filter(|path| path.exists()).collect(),
         given => given.to_vec(),
     }
 }
@@ -88,36 +88,36 @@ fn line(finding: &Finding) -> String {
     format!("{:<8} {check}{about}: {found}{remedy}", level.text())
 }
 
-async fn examine(cluster: &Option<String>, configs: &[PathBuf], tell: &mut dyn FnMut(Finding)) {
-    let mut named = Named::default();
-    for path in configs_or_usual(configs) {
+async fn examine(cluster: &Option<String>, configs: &[PathBuf], report: &mut dyn FnMut(Finding)) {
+    let mut targets = CheckTargets::default();
+    for path in configs_or_default(configs) {
         match read(&path) {
             Ok(server) => {
                 for mistake in server.mistakes() {
                     let remedy = "correct the file, and restart the server";
-                    tell(Finding::warning("configuration", mistake, remedy).about(path.display()));
+                    report(Finding::warning("configuration", mistake, remedy).about(path.display()));
                 }
-                named.add(server);
+                targets.add(server);
             }
             Err(why) => {
                 let remedy = "correct the file; docs/configuration.md describes each key";
-                tell(Finding::error("configuration", why, remedy));
+                report(Finding::error("configuration", why, remedy));
             }
         }
     }
     if let Some(dir) = find_cluster::cluster_dir(cluster) {
-        named.directories.push((Role::Chunkserver, dir));
+        targets.directories.push((Role::Chunkserver, dir));
     }
-    examine_machine(&named, tell);
-    if named.directories.is_empty() {
+    examine_machine(&targets, report);
+    if targets.directories.is_empty() {
         let remedy = "name the configurations of servers with --config";
-        tell(Finding::warning("disk", "none is checked, because no configuration is known", remedy));
+        report(Finding::warning("disk", "none is checked, because no configuration is known", remedy));
     }
-    for (role, dir) in &named.directories {
-        examine_in_time(*role, dir, tell);
+    for (role, dir) in &targets.directories {
+        examine_with_timeout(*role, dir, report);
     }
-    for addr in &named.own {
-        tell(judge::own_port(listen(addr).err().as_ref()).about(addr));
+    for addr in &targets.listen_addrs {
+        report(judge::listen_port(listen(addr).err().as_ref()).about(addr));
     }
 
     let mut config = None;
@@ -126,14 +126,14 @@ async fn examine(cluster: &Option<String>, configs: &[PathBuf], tell: &mut dyn F
             Ok(found) => config = Some(found),
             Err(error) => {
                 let remedy = "start the cluster, or name another one with --cluster";
-                tell(Finding::error("cluster", format!("{error:#}"), remedy));
+                report(Finding::error("cluster", format!("{error:#}"), remedy));
             }
         }
     }
     let masters = config.iter().flat_map(|config| config.masters.iter().cloned());
-    named.masters.extend(masters);
-    let config = config.unwrap_or_else(|| Config::new(named.masters.iter().cloned().collect()));
-    examine_network(&named, config, tell).await;
+    targets.masters.extend(masters);
+    let config = config.unwrap_or_else(|| Config::new(targets.masters.iter().cloned().collect()));
+    examine_network(&targets, config, report).await;
 }
 
 fn read(path: &Path) -> Result<Server, String> {
@@ -147,18 +147,19 @@ fn read(path: &Path) -> Result<Server, String> {
     }
 }
 
-impl Named {
+impl CheckTargets {
     fn add(&mut self, server: Server) {
         match server {
             Server::Master(config) => {
                 self.directories.push((Role::Master, config.dir));
-                self.own.push(config.listen);
+                self.listen_addrs.push(config.listen);
                 self.masters.extend(config.initial.into_iter().map(|master| master.addr));
             }
             Server::Chunkserver(config) => {
                 // With port 0, each store takes any free port.
                 let ports = (config.port..=u16::MAX).take(config.data.len()).filter(|_| config.port != 0);
-                self.own.extend(ports.map(|port| std::net::SocketAddr::new(config.bind, port).to_string()));
+                self.listen_addrs
+                    .extend(ports.map(|port| std::net::SocketAddr::new(config.bind, port).to_string()));
                 self.stores = self.stores.max(config.data.len() as u64);
                 self.directories.extend(config.data.into_iter().map(|dir| (Role::Chunkserver, dir)));
                 self.masters.extend(config.masters);
@@ -167,42 +168,42 @@ impl Named {
     }
 }
 
-fn examine_machine(named: &Named, tell: &mut dyn FnMut(Finding)) {
+fn examine_machine(targets: &CheckTargets, report: &mut dyn FnMut(Finding)) {
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-    tell(judge::kernel(release.trim()));
-    tell(judge::io_uring(chunkserver::check_ring().err().as_ref()));
-    tell(judge::open_files(common_net::files::open_max(), named.stores));
-    tell(judge::locked_memory(getrlimit(Resource::Memlock).current, named.stores));
+    report(judge::kernel(release.trim()));
+    report(judge::io_uring(chunkserver::check_ring().err().as_ref()));
+    report(judge::open_files(common_net::files::open_max(), targets.stores));
+    report(judge::locked_memory(getrlimit(Resource::Memlock).current, targets.stores));
 }
 
 /// Examines a directory on a thread of its own, because a disk that hangs never answers.
-fn examine_in_time(role: Role, dir: &Path, tell: &mut dyn FnMut(Finding)) {
+fn examine_with_timeout(role: Role, dir: &Path, report: &mut dyn FnMut(Finding)) {
     let (findings, received) = mpsc::channel();
     let examined = dir.to_owned();
     std::thread::spawn(move || {
         examine_directory(role, &examined, &mut |finding| drop(findings.send(finding)))
     });
     loop {
-        match received.recv_timeout(DISK_LIMIT) {
-            Ok(finding) => tell(finding),
+        match received.recv_timeout(DISK_TIMEOUT) {
+            Ok(finding) => report(finding),
             Err(mpsc::RecvTimeoutError::Disconnected) => return,
             Err(mpsc::RecvTimeoutError::Timeout) => {
-                let found = format!("does not answer for {} s", DISK_LIMIT.as_secs());
+                let found = format!("does not answer for {} s", DISK_TIMEOUT.as_secs());
                 let remedy = "look for errors of this disk with `dmesg`, and replace it";
-                return tell(Finding::error("disk", found, remedy).about(dir.display()));
+                return report(Finding::error("disk", found, remedy).about(dir.display()));
             }
         }
     }
 }
 
 /// Checks a data directory, or its nearest existing ancestor if it does not exist yet.
-fn examine_directory(role: Role, dir: &Path, tell: &mut dyn FnMut(Finding)) {
+fn examine_directory(role: Role, dir: &Path, report: &mut dyn FnMut(Finding)) {
     let whole = std::path::absolute(dir).unwrap_or_else(|_| dir.into());
     let existing = whole.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("/"));
     if existing != whole {
         let remedy = "mount its disk, or create the directory for the user of the server";
         let found = format!("does not exist; the following lines are about {}", existing.display());
-        tell(Finding::warning("directory", found, remedy).about(whole.display()));
+        report(Finding::warning("directory", found, remedy).about(whole.display()));
     }
     let shown = existing.display().to_string();
     let unreadable = |what: &'static str, error: io::Error| {
@@ -210,30 +211,30 @@ fn examine_directory(role: Role, dir: &Path, tell: &mut dyn FnMut(Finding)) {
         Finding::error(what, format!("cannot be examined: {error}"), remedy).about(&shown)
     };
     match rustix::fs::statfs(existing) {
-        Ok(found) => tell(judge::file_system(found.f_type as u64).about(&shown)),
-        Err(error) => tell(unreadable("file system", error.into())),
+        Ok(found) => report(judge::file_system(found.f_type as u64).about(&shown)),
+        Err(error) => report(unreadable("file system", error.into())),
     }
     match rustix::fs::statvfs(existing) {
         Ok(disk) => {
             let (free, total) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
-            tell(judge::space(role, free, total).about(&shown));
+            report(judge::space(role, free, total).about(&shown));
         }
-        Err(error) => tell(unreadable("space", error.into())),
+        Err(error) => report(unreadable("space", error.into())),
     }
     match measure_writes(existing) {
-        Ok(times) => tell(judge::writes(role, &times).about(&shown)),
-        Err(error) => tell(unreadable("disk", error)),
+        Ok(times) => report(judge::write_latency(role, &times).about(&shown)),
+        Err(error) => report(unreadable("disk", error)),
     }
 }
 
 /// Times overwrites of a temporary file, with a flush after each write, as servers write their logs.
 fn measure_writes(dir: &Path) -> io::Result<WriteTimes> {
     let file = tempfile::tempfile_in(dir)?;
-    file.write_all_at(&vec![0; (WRITES * WRITE_BYTES) as usize], 0)?;
+    file.write_all_at(&vec![0; (TEST_WRITES * WRITE_BYTES) as usize], 0)?;
     file.sync_all()?;
     let (data, began, mut times) = (vec![1; WRITE_BYTES as usize], Instant::now(), vec![]);
     for write in 0..WRITES {
-        if began.elapsed() > WRITES_LIMIT {
+        if began.elapsed() > WRITE_TEST_TIMEOUT {
             break;
         }
         let began = Instant::now();
@@ -250,44 +251,46 @@ fn listen(addr: &str) -> io::Result<()> {
 }
 
 async fn connect(addr: &str) -> io::Result<()> {
-    match tokio::time::timeout(CONNECT_LIMIT, tokio::net::TcpStream::connect(addr)).await {
+    match tokio::time::timeout(CONNECT_TIMEOUT, tokio::net::TcpStream::connect(addr)).await {
         Ok(connected) => connected.map(drop),
         Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "no answer")),
     }
 }
 
-async fn examine_network(named: &Named, config: Config, tell: &mut dyn FnMut(Finding)) {
+async fn examine_network(targets: &CheckTargets, config: Config, report: &mut dyn FnMut(Finding)) {
     let mut is_any_reachable = false;
-    for addr in named.masters.iter().filter(|addr| !named.own.contains(addr)) {
+    for addr in targets.masters.iter().filter(|addr| !targets.listen_addrs.contains(addr)) {
         let connected = connect(addr).await;
         is_any_reachable |= connected.is_ok();
-        tell(judge::port(connected.err().as_ref()).about(addr));
+        report(judge::port(connected.err().as_ref()).about(addr));
     }
-    is_any_reachable |=
-        named.masters.iter().any(|addr| named.own.contains(addr) && find_cluster::accepts(addr));
-    let client = is_any_reachable.then(|| Client::new(Config { deadline: CONNECT_LIMIT, ..config }));
+    is_any_reachable |= targets
+        .masters
+        .iter()
+        .any(|addr| targets.listen_addrs.contains(addr) && find_cluster::is_listening(addr));
+    let client = is_any_reachable.then(|| Client::new(Config { deadline: CONNECT_TIMEOUT, ..config }));
     let Some(Ok(client)) = client else {
         let remedy = "check that an NTP client runs: `timedatectl`";
-        return tell(Finding::warning("clock", "not compared, because no master answers yet", remedy));
+        return report(Finding::warning("clock", "not compared, because no master answers yet", remedy));
     };
     let mut is_compared = false;
-    for addr in &named.masters {
+    for addr in &targets.masters {
         let before = now_ns();
         if let Some(master) = client.identity_of(addr).await {
             is_compared = true;
             let finding = judge::clock(before, now_ns(), master.wall_ns);
-            tell(finding.about(format!("of master {} at {addr}", master.id)));
+            report(finding.about(format!("of master {} at {addr}", master.id)));
         }
     }
     if !is_compared {
         let remedy = "name a credential file with --cluster to examine clocks and stores, too";
-        return tell(Finding::warning("clock", "not compared: the masters serve only members", remedy));
+        return report(Finding::warning("clock", "not compared: the masters serve only members", remedy));
     }
     // A cluster that is only being set up has no stores yet.
     let stores = client.stores().await.unwrap_or_default();
     for store in stores.iter().filter(|store| store.up).take(STORES_MAX) {
         let about = format!("to {} at {}", store.store, store.addr);
-        tell(judge::frames(&client.probe(store.store).await).about(about));
+        report(judge::large_frames(&client.probe(store.store).await).about(about));
     }
 }
 
@@ -308,10 +311,10 @@ mod tests {
     fn configurations_name_directories_and_addresses() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("config.toml");
-        let mut named = Named::default();
+        let mut targets = CheckTargets::default();
         let mut add = |text: &str| {
             std::fs::write(&path, text).unwrap();
-            read(&path).map(|server| named.add(server))
+            read(&path).map(|server| targets.add(server))
         };
         add("listen = \"10.0.0.1:7000\"\ndir = \"/m\"\n").unwrap();
         let chunkserver =
@@ -319,11 +322,11 @@ mod tests {
         add(&format!("{chunkserver}port = 7100\n")).unwrap();
         assert!(add("listen = 1\n").unwrap_err().contains("config.toml"));
         assert!(add("masters = [\n").is_err());
-        assert_eq!(named.own, ["10.0.0.1:7000", "10.0.0.1:7100", "10.0.0.1:7101"]);
-        assert_eq!(named.masters, BTreeSet::from(["10.0.0.1:7000".to_owned()]));
+        assert_eq!(targets.listen_addrs, ["10.0.0.1:7000", "10.0.0.1:7100", "10.0.0.1:7101"]);
+        assert_eq!(targets.masters, BTreeSet::from(["10.0.0.1:7000".to_owned()]));
         let directories = [(Role::Master, "/m"), (Role::Chunkserver, "/a"), (Role::Chunkserver, "/b")];
-        assert_eq!(named.directories, directories.map(|(role, dir)| (role, PathBuf::from(dir))));
-        assert_eq!(named.stores, 2);
+        assert_eq!(targets.directories, directories.map(|(role, dir)| (role, PathBuf::from(dir))));
+        assert_eq!(targets.stores, 2);
     }
 
     #[test]

@@ -10,29 +10,32 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Without `--since`, this many events are shown.
-const LAST: u32 = 100;
+const DEFAULT_COUNT: u32 = 100;
 /// Interval at which `--follow` polls for new events.
-const FOLLOW_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to wait for new or upgraded masters to enable the event log.
-const AGREED_WITHIN: Duration = Duration::from_secs(5);
+const FEATURE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub async fn run(client: &Client, since_ns: Option<i64>, follow: bool, json: bool) -> anyhow::Result<()> {
-    let mut query =
-        EventQuery { after: 0, since_ns: since_ns.unwrap_or(0), last: since_ns.is_none().then_some(LAST) };
+    let mut query = EventQuery {
+        after: 0,
+        since_ns: since_ns.unwrap_or(0),
+        last: since_ns.is_none().then_some(DEFAULT_COUNT),
+    };
     let show = |events: Vec<Event>| match json {
         true => events.iter().for_each(|event| print(&as_json(event))),
         false => lines(&events).iter().for_each(|line| println!("{line}")),
     };
     // Ignore a timeout: the masters then refuse the next request and give the reason.
-    let _ = tokio::time::timeout(AGREED_WITHIN, client.wait_for_feature(Feature::Events, |_| {})).await;
-    show(all(client, &mut query).await?);
+    let _ = tokio::time::timeout(FEATURE_TIMEOUT, client.wait_for_feature(Feature::Events, |_| {})).await;
+    show(fetch_all(client, &mut query).await?);
     if !follow {
         return Ok(());
     }
     let mut has_failed = false;
     loop {
-        tokio::time::sleep(FOLLOW_EVERY).await;
-        let found = all(client, &mut query).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let found = fetch_all(client, &mut query).await;
         let had_failed = std::mem::replace(&mut has_failed, found.is_err());
         match found {
             Ok(events) => show(events),
@@ -47,7 +50,7 @@ pub async fn run(client: &Client, since_ns: Option<i64>, follow: bool, json: boo
 }
 
 /// Fetches all pages of events. On success, advances `query` past them.
-async fn all(client: &Client, query: &mut EventQuery) -> client::Result<Vec<Event>> {
+async fn fetch_all(client: &Client, query: &mut EventQuery) -> client::Result<Vec<Event>> {
     let (mut events, mut next) = (vec![], *query);
     loop {
         let page = client.events(next).await?;

@@ -9,10 +9,10 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
 /// A problem younger than this is marked as new, since it may be transient, as during a restart.
-const NEW_MS: u64 = 60_000;
+const NEW_PROBLEM_MS: u64 = 60_000;
 
 /// The warnings that `cairn admin accept-size` silences.
-const OF_SIZE: [&str; 2] = ["MASTERS_FEW", "REPLICAS_FEW"];
+const SIZE_WARNINGS: [&str; 2] = ["MASTERS_FEW", "REPLICAS_FEW"];
 
 fn line(problem: &Problem) -> String {
     let Problem { code, severity, items, count, ms, remedy } = problem;
@@ -22,19 +22,19 @@ fn line(problem: &Problem) -> String {
         (0, false) => named.join(", "),
         (_, false) => format!("{count}, such as {}", named.join(", ")),
     };
-    let new = if *ms < NEW_MS { " (new)" } else { "" };
+    let new = if *ms < NEW_PROBLEM_MS { " (new)" } else { "" };
     let (severity, age, remedy) = (severity.text(), format_age(*ms), printable(remedy.as_bytes()));
     format!("{severity} {code} for {age}{new}: {items}. {remedy}")
 }
 
-fn object(problem: &Problem) -> Value {
+fn as_json(problem: &Problem) -> Value {
     let Problem { code, severity, items, count, ms, remedy } = problem;
     let severity = severity.text();
     json!({"code": code, "severity": severity, "items": items, "count": count, "ms": ms, "remedy": remedy})
 }
 
 /// The line for a cluster without problems.
-fn all_is_well(report: &HealthReport) -> String {
+fn healthy_summary(report: &HealthReport) -> String {
     let lacking = report.chunks.iter().filter(|(want, live, _)| live < want).map(|(.., chunks)| chunks);
     let lacking: u64 = lacking.sum();
     let replicas = match lacking {
@@ -46,7 +46,7 @@ fn all_is_well(report: &HealthReport) -> String {
 }
 
 /// Suggests a higher replication factor if the cluster now has enough chunkservers for it.
-async fn possible_replicas(client: &Client) -> Option<String> {
+async fn replication_hint(client: &Client) -> Option<String> {
     let wanted = client.policy(b"/").await.ok()?.replication.unwrap_or(REPLICATION_DEFAULT);
     let stores = client.stores().await.ok()?;
     let servers: BTreeSet<_> = stores.iter().filter(|store| store.up).map(|store| store.server).collect();
@@ -67,7 +67,7 @@ pub async fn run(config: Config, lasting: u64, json: bool) -> anyhow::Result<()>
         |problem: &Problem| problem.ms / 60_000 >= lasting || problem.code == common::no_leader::CODE;
     let before = report.problems.len();
     report.problems.retain(has_lasted);
-    report.problems.iter().for_each(|problem| print_as(json, &object(problem), line(problem)));
+    report.problems.iter().for_each(|problem| print_as(json, &as_json(problem), line(problem)));
     if !report.problems.is_empty() {
         return Err(AlreadyPrinted.into());
     }
@@ -75,10 +75,10 @@ pub async fn run(config: Config, lasting: u64, json: bool) -> anyhow::Result<()>
         return Ok(());
     }
     match before {
-        0 => println!("{}", all_is_well(&report)),
+        0 => println!("{}", healthy_summary(&report)),
         _ => println!("no problem has lasted for {lasting} min; `cairn admin health` shows {before} newer"),
     }
-    if let Some(line) = possible_replicas(&client).await {
+    if let Some(line) = replication_hint(&client).await {
         println!("{line}");
     }
     if let Ok(report) = client.erasure(b"/").await {
@@ -91,7 +91,7 @@ pub async fn run(config: Config, lasting: u64, json: bool) -> anyhow::Result<()>
 pub async fn accept_size(client: &Client, undo: bool, json: bool) -> anyhow::Result<()> {
     let before = client.health_report().await?.problems;
     client.accept_size(!undo).await?;
-    let accepted = before.iter().filter(|problem| !undo && OF_SIZE.contains(&problem.code.as_str()));
+    let accepted = before.iter().filter(|problem| !undo && SIZE_WARNINGS.contains(&problem.code.as_str()));
     let accepted: Vec<&str> = accepted.map(|problem| problem.code.as_str()).collect();
     if json {
         print(&json!({"accepted": !undo, "warnings": accepted}));
@@ -135,8 +135,8 @@ mod tests {
     fn chunks_that_are_being_repaired_are_no_problem() {
         let mut report = HealthReport { chunks: vec![(3, 3, 7)], usable_free: 1 << 30, ..Default::default() };
         let well = "no problems: every chunk has all its live replicas; 1.0 GiB can still be stored";
-        assert_eq!(all_is_well(&report), well);
+        assert_eq!(healthy_summary(&report), well);
         report.chunks.push((3, 2, 1));
-        assert!(all_is_well(&report).starts_with("no problems: 1 chunk lacks live replicas"));
+        assert!(healthy_summary(&report).starts_with("no problems: 1 chunk lacks live replicas"));
     }
 }

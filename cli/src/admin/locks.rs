@@ -42,14 +42,14 @@ pub async fn list(client: &Client, json: bool) -> anyhow::Result<()> {
 }
 
 /// Whether a lock belongs to this mount. A mount's name is its host, process and directory; a prefix of whole words matches, too.
-fn is_of(item: &LockItem, mount: &str) -> bool {
+fn is_held_by(item: &LockItem, mount: &str) -> bool {
     let rest = item.name.strip_prefix(mount).filter(|_| !mount.is_empty());
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(' ')) || item.holder.to_string() == mount
 }
 
 pub async fn evict(client: &Client, mount: &str, json: bool) -> anyhow::Result<()> {
     let mut holders = BTreeMap::<_, BTreeSet<_>>::new();
-    for item in client.locks().await?.into_iter().filter(|item| is_of(item, mount)) {
+    for item in client.locks().await?.into_iter().filter(|item| is_held_by(item, mount)) {
         holders.entry((item.name, item.holder)).or_default().insert(item.of.file);
     }
     let wanted = printable(mount.as_bytes());

@@ -11,10 +11,10 @@ use serde_json::json;
 pub async fn run(
     client: &Client,
     name: Option<ServerName>,
-    wish: StopWish,
+    request: StopWish,
     json: bool,
 ) -> anyhow::Result<()> {
-    let Some(who) = named(client, name).await? else {
+    let Some(who) = resolve_server(client, name).await? else {
         let all = client.planned_stops().await?;
         all.iter().for_each(|verdict| show(verdict, false, json));
         if all.is_empty() && !json {
@@ -22,15 +22,15 @@ pub async fn run(
         }
         return Ok(());
     };
-    let StopWish::Begin { accepts, .. } = wish else {
+    let StopWish::Begin { accepts, .. } = request else {
         let was_away = client.planned_stops().await?.iter().any(|verdict| verdict.who == who);
-        client.plan_stop(who, wish).await?;
+        client.plan_stop(who, request).await?;
         if !json {
             println!("{who} {}", if was_away { "is out of maintenance" } else { "was not in maintenance" });
         }
         return Ok(());
     };
-    let verdict = client.plan_stop(who, wish).await?;
+    let verdict = client.plan_stop(who, request).await?;
     show(&verdict, accepts > StopCost::Nothing, json);
     match (verdict.allows(accepts), verdict.left_ms) {
         (true, _) => Ok(()),
@@ -42,12 +42,12 @@ pub async fn run(
 }
 
 /// Resolves a server's name. A name such as `m2` means a master, unless a chunkserver's host has that name.
-async fn named(client: &Client, name: Option<ServerName>) -> anyhow::Result<Option<Principal>> {
+async fn resolve_server(client: &Client, name: Option<ServerName>) -> anyhow::Result<Option<Principal>> {
     let master = match &name {
         Some(ServerName::Host(host)) => host.strip_prefix('m').and_then(|id| id.parse().ok()),
         _ => None,
     };
-    match (stores::server(client, name).await, master) {
+    match (stores::resolve_server(client, name).await, master) {
         (Err(error), Some(id)) if !error.is::<client::Error>() => Ok(Some(Principal::Master(id))),
         (server, _) => Ok(server?.map(Principal::Server)),
     }
@@ -71,10 +71,13 @@ fn show(verdict: &StopVerdict, is_forced: bool, json: bool) {
         minutes => format!("{minutes} min of maintenance left"),
     };
     let lack = format!("{at_risk} of its {chunks} chunks have too few live replicas");
-    let said = match who {
+    let message = match who {
         Principal::Master(_) if is_safe => format!("{left}. Safe to stop: the other masters are a majority"),
         _ if is_safe => {
-            format!("{left}. Safe to stop: its {} enough other live replicas", replicas::chunks_have(*chunks))
+            format!(
+                "{left}. Safe to stop: its {} enough other live replicas",
+                replicas::format_chunks_have(*chunks)
+            )
         }
         _ if is_forced && *at_risk > 0 => {
             format!("{left}. While it is down, {lack}: some files may not be writable or readable")
@@ -83,5 +86,5 @@ fn show(verdict: &StopVerdict, is_forced: bool, json: bool) {
         _ if !is_up && *at_risk > 0 => format!("is down, {left}. Start it: {lack}"),
         _ => format!("do NOT stop it: {why}"),
     };
-    println!("{who}: {said}");
+    println!("{who}: {message}");
 }

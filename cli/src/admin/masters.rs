@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// A progress message is printed if a membership change takes longer than this.
-const SOON: Duration = Duration::from_secs(1);
+const PROGRESS_DELAY: Duration = Duration::from_secs(1);
 
 /// Changes the masters' Raft membership, and prints the new voters.
 pub async fn change(client: &Client, command: MasterCommand, json: bool) -> anyhow::Result<()> {
@@ -32,7 +32,7 @@ pub async fn change(client: &Client, command: MasterCommand, json: bool) -> anyh
     let waits = matches!(change, MasterChange::Add { .. });
     let removed = if let MasterChange::Remove { id } = change { Some(id) } else { None };
     let mut changed = std::pin::pin!(client.change_masters(change, force));
-    match tokio::time::timeout(SOON, &mut changed).await {
+    match tokio::time::timeout(PROGRESS_DELAY, &mut changed).await {
         Ok(changed) => changed?,
         Err(_) => {
             if waits {
@@ -84,7 +84,7 @@ pub struct Findings {
 
 /// Checks each master's reported identity and version against the Raft membership. `masters` has each
 /// member's id and address, and whether it votes.
-pub async fn compare(
+pub async fn check_membership(
     client: &Client,
     masters: &[(u64, String, bool)],
     statuses: &BTreeMap<u64, Status>,
@@ -92,9 +92,11 @@ pub async fn compare(
     let asked = masters.iter().map(|(_, addr, _)| client.identity_of(addr));
     let found: Vec<Option<MasterIdentity>> = futures::future::join_all(asked).await;
     // The leader has the current list of members. Without one, take the longest list.
-    let told = found.iter().flatten();
-    let group =
-        told.clone().find(|m| m.leader == Some(m.id)).or(told.clone().max_by_key(|m| m.members.len()));
+    let identities = found.iter().flatten();
+    let group = identities
+        .clone()
+        .find(|m| m.leader == Some(m.id))
+        .or(identities.clone().max_by_key(|m| m.members.len()));
     let Findings { mut problems, mut notes } = Findings::default();
     for ((id, addr, _), found) in masters.iter().zip(&found) {
         let Some(found) = found else { continue };
@@ -130,9 +132,9 @@ pub async fn compare(
         }
     }
     let known = |(id, ..): &(u64, String, bool)| statuses.get(id).map(|status| status.rules);
-    let hold = masters.iter().filter_map(known).map(|rules| rules.0).max().unwrap_or(0);
+    let active = masters.iter().filter_map(known).map(|rules| rules.0).max().unwrap_or(0);
     let latest = masters.iter().filter_map(known).map(|rules| rules.1).max().unwrap_or(0);
-    for master in masters.iter().filter(|_| hold < latest) {
+    for master in masters.iter().filter(|_| active < latest) {
         let (id, addr, votes) = master;
         match known(master) {
             Some((_, own)) if own < latest => notes.push(format!(

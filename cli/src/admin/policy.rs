@@ -8,12 +8,12 @@ use client::{Client, Code, ColdPolicy, ErasurePolicy, ErasureReport, Policy};
 use serde_json::json;
 
 /// A file is cold when it has not changed for this time, unless the administrator names another.
-const AFTER_DEFAULT_MS: u64 = 7 * DAY_MS;
+const COLD_AFTER_DEFAULT_MS: u64 = 7 * DAY_MS;
 
 /// The settings that the command line names.
 pub struct Change {
     /// The settings for new files.
-    pub given: Policy,
+    pub new_files: Policy,
     /// Whether cold files are coded.
     pub erasure: Option<Erasure>,
     /// The label for cold files.
@@ -37,15 +37,15 @@ struct Settings {
 }
 
 pub async fn show_or_set(client: &Client, dir: &[u8], change: Change, json: bool) -> anyhow::Result<()> {
-    let Change { given, erasure, cold_label, after_ms, inherit, existing } = change;
+    let Change { new_files, erasure, cold_label, after_ms, inherit, existing } = change;
     anyhow::ensure!(
         erasure != Some(Erasure::Off) || after_ms.is_none() || cold_label.is_some(),
         "`--erasure off` takes effect at once: leave out --after"
     );
-    let changes_files = given != Policy::default() || inherit;
+    let changes_files = new_files != Policy::default() || inherit;
     let is_changed = changes_files || erasure.is_some() || cold_label.is_some();
     let files = match changes_files {
-        true => client.set_policy(dir, given).await?,
+        true => client.set_policy(dir, new_files).await?,
         false => client.policy(dir).await?,
     };
     let changed = if changes_files { "; only the settings for new files were changed" } else { "" };
@@ -54,7 +54,7 @@ pub async fn show_or_set(client: &Client, dir: &[u8], change: Change, json: bool
     let changed_for_code =
         if cold_label.is_some() { "; only the label for cold files was changed" } else { "" };
     if cold_label.is_some() || (inherit && cold.is_some()) {
-        let after_ms = after_ms.or(cold.map(|before| before.after_ms)).unwrap_or(AFTER_DEFAULT_MS);
+        let after_ms = after_ms.or(cold.map(|before| before.after_ms)).unwrap_or(COLD_AFTER_DEFAULT_MS);
         let set = client.set_cold_policy(dir, cold_label.map(|label| ColdPolicy { label, after_ms })).await;
         set.with_context(|| format!("set the label for cold files in {}{changed}", printable(dir)))?;
         cold = cold_policy(client, dir).await?;
@@ -115,7 +115,7 @@ async fn cold_policy(client: &Client, dir: &[u8]) -> client::Result<Option<ColdP
 fn erasure_policy(erasure: Erasure, after_ms: Option<u64>, before: Option<ErasurePolicy>) -> ErasurePolicy {
     let before_ms = match before {
         Some(ErasurePolicy::On { after_ms, .. }) => after_ms,
-        Some(ErasurePolicy::Off) | None => AFTER_DEFAULT_MS,
+        Some(ErasurePolicy::Off) | None => COLD_AFTER_DEFAULT_MS,
     };
     match erasure {
         Erasure::Off => ErasurePolicy::Off,

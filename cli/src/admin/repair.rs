@@ -13,36 +13,36 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 /// Polling interval of `repair --wait` and `drain --wait`.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Delay before the first progress message, and interval between later messages.
-const SAY_AFTER: Duration = Duration::from_secs(1);
-const SAY_EVERY: Duration = Duration::from_secs(10);
+const PROGRESS_DELAY: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// Chunks that `repair` lists without `--all`.
-const LISTED: usize = 10;
+const LISTED_CHUNKS_MAX: usize = 10;
 
 /// Prints periodic progress messages while a command polls.
-struct Waiting {
+struct WaitProgress {
     next: Instant,
     /// The last text that was printed.
     printed: String,
 }
 
-impl Waiting {
-    fn new() -> Waiting {
-        Waiting { next: Instant::now() + SAY_AFTER, printed: String::new() }
+impl WaitProgress {
+    fn new() -> WaitProgress {
+        WaitProgress { next: Instant::now() + PROGRESS_DELAY, printed: String::new() }
     }
 
     /// Prints a progress message if one is due and has changed, then sleeps until the next poll.
-    async fn go_on(&mut self, what: impl FnOnce() -> String) {
+    async fn report_and_sleep(&mut self, what: impl FnOnce() -> String) {
         if Instant::now() >= self.next {
-            self.next = Instant::now() + SAY_EVERY;
+            self.next = Instant::now() + PROGRESS_INTERVAL;
             let what = what();
             if what != self.printed {
                 eprint_line(format_args!("waiting: {what}"));
                 self.printed = what;
             }
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -69,7 +69,7 @@ fn cannot_be_repaired(health: &Health, servers: usize) -> Option<String> {
     if health.lacking() == health.lost {
         return Some(format!(
             "{} no store left: delete their files, or restore them from a backup",
-            replicas::chunks_have(health.lost)
+            replicas::format_chunks_have(health.lost)
         ));
     }
     let want = lacking().map(|c| c.want).max()?;
@@ -93,12 +93,12 @@ fn cannot_be_rebuilt(items: &[RepairItem], coded: &CodedRepairs, servers: usize)
 /// Number of chunks for which `repair --wait` waits: those with too few live replicas, and those that are being spread over
 /// more racks. Chunks that are only moved to balance stores do not count, but masters of an earlier version do not distinguish
 /// the two.
-fn waited_for(health: Option<&Health>, lacking: u64, copied: u64) -> u64 {
+fn pending_chunks(health: Option<&Health>, lacking: u64, copied: u64) -> u64 {
     lacking + health.map_or(copied, |health| health.crowded)
 }
 
 pub async fn repair(client: &Client, wait: bool, all: bool, json: bool) -> anyhow::Result<()> {
-    let mut waiting = Waiting::new();
+    let mut waiting = WaitProgress::new();
     // The lowest count so far of chunks with too many replicas in one rack, and when it was reached.
     let mut spread = (u64::MAX, Instant::now());
     loop {
@@ -108,7 +108,7 @@ pub async fn repair(client: &Client, wait: bool, all: bool, json: bool) -> anyho
             None => client.status().await?.degraded,
         };
         let (items, count) = client.repairs().await?;
-        let coded = CodedRepairs::among(client, &items).await?;
+        let coded = CodedRepairs::fetch(client, &items).await?;
         let in_vain = match &health {
             Some(health) if wait && lacking > 0 => {
                 let drained = client.drains().await?.iter().map(|d| d.server).collect();
@@ -127,7 +127,7 @@ pub async fn repair(client: &Client, wait: bool, all: bool, json: bool) -> anyho
                 "crowded chunks do not move; `cairn admin audit /` shows whether they are damaged".into()
             })
         });
-        if !wait || waited_for(health.as_ref(), lacking, count) == 0 || in_vain.is_some() {
+        if !wait || pending_chunks(health.as_ref(), lacking, count) == 0 || in_vain.is_some() {
             show_repairs(health.as_ref(), &items, count, &coded, all, json);
             if let Some(why) = in_vain {
                 anyhow::bail!("waiting does not help: {why}");
@@ -135,7 +135,7 @@ pub async fn repair(client: &Client, wait: bool, all: bool, json: bool) -> anyho
             let problem = health.as_ref().and_then(replicas::problem);
             anyhow::ensure!(
                 lacking == 0,
-                problem.unwrap_or(format!("{} too few replicas", replicas::chunks_have(lacking)))
+                problem.unwrap_or(format!("{} too few replicas", replicas::format_chunks_have(lacking)))
             );
             return Ok(());
         }
@@ -149,13 +149,13 @@ pub async fn repair(client: &Client, wait: bool, all: bool, json: bool) -> anyho
                     lines.push(format!("only {} servers are up: start the others, or add one", up.len()));
                 }
                 if !coded.is_empty() {
-                    lines.push(strips::COUNTED_AS.into());
+                    lines.push(strips::REPLICA_COUNT_NOTE.into());
                 }
                 lines.join("; ")
             }
-            _ => format!("being copied or moved: {}", replicas::chunks(count)),
+            _ => format!("being copied or moved: {}", replicas::format_chunks(count)),
         };
-        waiting.go_on(what).await;
+        waiting.report_and_sleep(what).await;
     }
 }
 
@@ -177,7 +177,7 @@ pub async fn drain(
             return Ok(());
         }
     }
-    let mut waiting = Waiting::new();
+    let mut waiting = WaitProgress::new();
     loop {
         let drained = client.drains().await?;
         let servers: BTreeSet<ServerId> = drained.iter().map(|d| d.server).collect();
@@ -189,7 +189,7 @@ pub async fn drain(
             show_drains(&items, &stores, json);
             return Ok(());
         }
-        let ((fewest, most), others) = (wanted(client).await?, usable_servers(&stores, &servers));
+        let ((fewest, most), others) = (replication_range(client).await?, usable_servers(&stores, &servers));
         if left.iter().any(|i| i.chunks > 0) {
             anyhow::ensure!(
                 others >= fewest,
@@ -198,8 +198,8 @@ pub async fn drain(
         }
         let is_left = |id| stores.iter().any(|s| s.store == id && left.iter().any(|i| i.server == s.server));
         let (repairs, _) = client.repairs().await?;
-        let coded = CodedRepairs::among(client, &repairs).await?;
-        if let Some(code) = coded.longest_on(is_left).filter(|code| code.strips() > others) {
+        let coded = CodedRepairs::fetch(client, &repairs).await?;
+        if let Some(code) = coded.widest_code_on(is_left).filter(|code| code.strips() > others) {
             anyhow::bail!(
                 "waiting does not help: {code} has {} strips, each on a server of its own, and {others} other servers are there; add one, or take the drain back with --undo",
                 code.strips()
@@ -221,9 +221,9 @@ pub async fn drain(
                     "; it is down: start it, or take each of its stores off the list with `cairn admin forget STORE`"
                 }
             };
-            format!("{}: {}{down}", i.server, left_on(i))
+            format!("{}: {}{down}", i.server, format_remaining(i))
         };
-        waiting.go_on(|| left.iter().map(line).collect::<Vec<_>>().join("; ") + &too_few).await;
+        waiting.report_and_sleep(|| left.iter().map(line).collect::<Vec<_>>().join("; ") + &too_few).await;
     }
 }
 
@@ -239,7 +239,7 @@ fn most_common_reason(items: &[RepairItem]) -> Option<&str> {
 }
 
 /// The lowest and the highest number of replicas that any chunk should have.
-async fn wanted(client: &Client) -> anyhow::Result<(usize, usize)> {
+async fn replication_range(client: &Client) -> anyhow::Result<(usize, usize)> {
     let health = health(client).await?.unwrap_or_default();
     let wanted = health.replicas.iter().map(|c| usize::from(c.want));
     Ok((wanted.clone().min().unwrap_or(0), wanted.max().unwrap_or(0)))
@@ -247,12 +247,12 @@ async fn wanted(client: &Client) -> anyhow::Result<(usize, usize)> {
 
 pub async fn forget(client: &Client, store: StoreId) -> anyhow::Result<()> {
     let done = client.forget_store(store).await;
-    unless_drained(client, store, done).await
+    with_drain_advice(client, store, done).await
 }
 
 /// Improves the error of a request to remove a store. The masters refuse while the store is in service, and
 /// advise a drain. If its server is already being drained, the error names the next step instead.
-async fn unless_drained(client: &Client, store: StoreId, done: client::Result<()>) -> anyhow::Result<()> {
+async fn with_drain_advice(client: &Client, store: StoreId, done: client::Result<()>) -> anyhow::Result<()> {
     let Err(error) = done else { return Ok(()) };
     if error.code() == Some(Code::StoreInUse)
         && let Ok(stores) = client.stores().await
@@ -260,13 +260,13 @@ async fn unless_drained(client: &Client, store: StoreId, done: client::Result<()
         && let Ok(drains) = client.drains().await
         && let Some(drain) = drains.iter().find(|drain| drain.server == info.server)
     {
-        return Err(refusal(Code::StoreInUse, next_after_drain(store, drain)));
+        return Err(refusal(Code::StoreInUse, drain_advice(store, drain)));
     }
     Err(error.into())
 }
 
 /// Advice on removing a store that is still in service while its server is being drained.
-fn next_after_drain(store: StoreId, drain: &DrainItem) -> String {
+fn drain_advice(store: StoreId, drain: &DrainItem) -> String {
     let server = drain.server;
     match drain.chunks + drain.copies {
         0 => format!(
@@ -276,7 +276,7 @@ fn next_after_drain(store: StoreId, drain: &DrainItem) -> String {
         left => format!(
             "{store} is in service, and {} to leave {server}: `cairn admin drain {server} --wait` returns when it is empty. Then stop it, \
              and repeat the command",
-            replicas::chunks_have(left)
+            replicas::format_chunks_have(left)
         ),
     }
 }
@@ -285,7 +285,7 @@ pub async fn accept_loss(client: &Client, store: StoreId, yes: bool, json: bool)
     let Remaining { loss, unreadable, down } = client.remaining(store).await?;
     if yes {
         let done = client.give_up(store).await;
-        unless_drained(client, store, done).await?;
+        with_drain_advice(client, store, done).await?;
     }
     if json {
         let mut items = vec![];
@@ -300,7 +300,7 @@ pub async fn accept_loss(client: &Client, store: StoreId, yes: bool, json: bool)
     }
     println!(
         "{store} has replicas of {}. Without it, and without the stores that were declared lost before:",
-        replicas::chunks(loss.chunks)
+        replicas::format_chunks(loss.chunks)
     );
     println!("  {} have at least two live replicas", loss.chunks - loss.single - loss.lost - unreadable);
     println!("  {} have one live replica, which is complete", loss.single);
@@ -315,11 +315,11 @@ pub async fn accept_loss(client: &Client, store: StoreId, yes: bool, json: bool)
     if loss.lost > loss.items.len() as u64 {
         println!("    and {} more", loss.lost - loss.items.len() as u64);
     }
-    if strips::are_used(client).await? {
-        println!("In these numbers, {}.", strips::COUNTED_AS);
+    if strips::has_coded_chunks(client).await? {
+        println!("In these numbers, {}.", strips::REPLICA_COUNT_NOTE);
     }
     if !down.is_empty() {
-        println!("Other stores of these chunks are down: {}", replicas::names(&down));
+        println!("Other stores of these chunks are down: {}", replicas::format_stores(&down));
     }
     match (yes, loss.up) {
         (true, _) => println!(
@@ -334,9 +334,9 @@ pub async fn accept_loss(client: &Client, store: StoreId, yes: bool, json: bool)
 }
 
 /// Describes the data that remains on a server that is being drained.
-fn left_on(drain: &DrainItem) -> String {
+fn format_remaining(drain: &DrainItem) -> String {
     let copies = plural(drain.copies, "outdated copy", "outdated copies");
-    format!("{} to move, {copies} to delete", replicas::chunks(drain.chunks))
+    format!("{} to move, {copies} to delete", replicas::format_chunks(drain.chunks))
 }
 
 fn show_drains(items: &[client::DrainItem], stores: &[StoreInfo], json: bool) {
@@ -350,7 +350,7 @@ fn show_drains(items: &[client::DrainItem], stores: &[StoreInfo], json: bool) {
                 &json!({"server": i.server.0, "chunks": i.chunks, "copies": i.copies, "safe": safe, "addrs": addrs}),
             ),
             (false, true) => println!("{} at {addrs}: empty, can be removed", i.server),
-            (false, false) => println!("{} at {addrs}: {}", i.server, left_on(i)),
+            (false, false) => println!("{} at {addrs}: {}", i.server, format_remaining(i)),
         }
     }
     if items.is_empty() && !json {
@@ -374,7 +374,7 @@ fn show_repairs(
         }
         let mut last = json!({});
         if let Some(health) = health {
-            replicas::add_to(&mut last, health);
+            replicas::add_to_json(&mut last, health);
         }
         last["lacking"] = count.max(health.map_or(0, Health::lacking)).into();
         return print(&last);
@@ -390,7 +390,10 @@ fn show_repairs(
             println!("a store that is down for {s} s is replaced, unless its server is in maintenance");
         }
         if lacking > 0 && !coded.is_empty() {
-            println!("{}; strips wait longer for their store, unless none can be spared", strips::COUNTED_AS);
+            println!(
+                "{}; strips wait longer for their store, unless none can be spared",
+                strips::REPLICA_COUNT_NOTE
+            );
         }
     }
     if items.is_empty() {
@@ -399,9 +402,9 @@ fn show_repairs(
     let copied = items.iter().filter(|i| i.target.is_some()).count();
     println!(
         "{} being repaired or moved, {copied} of them now:",
-        replicas::chunks(count.max(items.len() as u64))
+        replicas::format_chunks(count.max(items.len() as u64))
     );
-    let shown = if all { items.len() } else { LISTED };
+    let shown = if all { items.len() } else { LISTED_CHUNKS_MAX };
     for i in items.iter().take(shown) {
         let state = match (i.target, i.why.as_str()) {
             (Some(target), _) => format!("being copied to {target}"),
@@ -427,18 +430,18 @@ mod tests {
     #[test]
     fn repair_does_not_wait_for_chunks_that_are_only_moved() {
         let health = Health::default();
-        assert_eq!(waited_for(Some(&health), 0, 7), 0);
-        assert_eq!(waited_for(Some(&health), 2, 7), 2);
-        assert_eq!(waited_for(Some(&Health { crowded: 3, ..health }), 0, 7), 3);
-        assert_eq!(waited_for(None, 0, 7), 7, "the masters do not say why they are copied");
+        assert_eq!(pending_chunks(Some(&health), 0, 7), 0);
+        assert_eq!(pending_chunks(Some(&health), 2, 7), 2);
+        assert_eq!(pending_chunks(Some(&Health { crowded: 3, ..health }), 0, 7), 3);
+        assert_eq!(pending_chunks(None, 0, 7), 7, "the masters do not say why they are copied");
     }
 
     #[test]
     fn a_store_that_is_drained_is_not_to_be_drained_again() {
         let drain = |chunks| DrainItem { server: ServerId(2), chunks, copies: 0 };
-        let empty = next_after_drain(StoreId(3), &drain(0));
+        let empty = drain_advice(StoreId(3), &drain(0));
         assert!(empty.starts_with("s3 is empty, but in service: stop cs2"), "{empty}");
-        let left = next_after_drain(StoreId(3), &drain(1));
+        let left = drain_advice(StoreId(3), &drain(1));
         assert!(left.contains("1 chunk has to leave cs2: `cairn admin drain cs2 --wait`"), "{left}");
     }
 }

@@ -5,17 +5,17 @@ use common::StoreId;
 use serde_json::{Value, json};
 
 /// Formats a count as "1 chunk" or "N chunks".
-pub fn chunks(count: u64) -> String {
+pub fn format_chunks(count: u64) -> String {
     if count == 1 { "1 chunk".into() } else { format!("{count} chunks") }
 }
 
 /// A number of chunks, followed by "has" or "have".
-pub fn chunks_have(count: u64) -> String {
-    format!("{} {}", chunks(count), if count == 1 { "has" } else { "have" })
+pub fn format_chunks_have(count: u64) -> String {
+    format!("{} {}", format_chunks(count), if count == 1 { "has" } else { "have" })
 }
 
 /// Formats store ids as a comma-separated list.
-pub fn names(stores: &[StoreId]) -> String {
+pub fn format_stores(stores: &[StoreId]) -> String {
     stores.iter().map(StoreId::to_string).collect::<Vec<_>>().join(", ")
 }
 
@@ -28,7 +28,7 @@ pub fn view_json(store: StoreId, view: &client::Result<ReplicaView>) -> Value {
     }
 }
 
-pub fn total(health: &Health) -> u64 {
+pub fn total_chunks(health: &Health) -> u64 {
     health.replicas.iter().map(|c| c.chunks).sum()
 }
 
@@ -36,7 +36,7 @@ pub fn total(health: &Health) -> u64 {
 pub fn lines(health: &Health) -> Vec<String> {
     let mut lines = vec![];
     for c in health.replicas.iter().filter(|c| c.live < c.want) {
-        let have = chunks_have(c.chunks);
+        let have = format_chunks_have(c.chunks);
         lines.push(match c.live {
             0 => format!("{have} no live replica (of {}): their bytes cannot be read", c.want),
             1 => format!("{have} 1 live replica of {}", c.want),
@@ -44,16 +44,16 @@ pub fn lines(health: &Health) -> Vec<String> {
         });
     }
     if health.lost > 0 {
-        lines.push(format!("{} no store left: the data is lost", chunks_have(health.lost)));
+        lines.push(format!("{} no store left: the data is lost", format_chunks_have(health.lost)));
     }
     if health.crowded > 0 {
-        let have = chunks_have(health.crowded);
+        let have = format_chunks_have(health.crowded);
         lines.push(format!(
             "{have} too many replicas or strips in one rack, although another rack has space: they will be moved"
         ));
     }
     if !health.down.is_empty() {
-        lines.push(format!("stores that are down: {}", names(&health.down)));
+        lines.push(format!("stores that are down: {}", format_stores(&health.down)));
     }
     lines
 }
@@ -61,11 +61,11 @@ pub fn lines(health: &Health) -> Vec<String> {
 /// The problem in one sentence; none if all chunks have enough live replicas.
 pub fn problem(health: &Health) -> Option<String> {
     let lacking = health.lacking();
-    (lacking > 0).then(|| format!("{lacking} of {} chunks have too few live replicas", total(health)))
+    (lacking > 0).then(|| format!("{lacking} of {} chunks have too few live replicas", total_chunks(health)))
 }
 
 /// Adds the replica counts of `health` to a JSON object.
-pub fn add_to(object: &mut Value, health: &Health) {
+pub fn add_to_json(object: &mut Value, health: &Health) {
     let counts: Vec<_> =
         health.replicas.iter().map(|c| json!({"want": c.want, "live": c.live, "chunks": c.chunks})).collect();
     object["replicas"] = counts.into();

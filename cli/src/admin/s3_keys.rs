@@ -2,19 +2,19 @@
 
 pub mod env_file;
 
-use crate::admin::certificates::{self, Roots, ends_in};
+use crate::admin::certificates::{self, RootPaths, format_expiry};
 use crate::args::NewClient;
 use crate::support::output::print;
 use anyhow::ensure;
 use client::Client;
 use common::wire::s3_keys::{NewS3Key, S3KeyItem};
 use common::{FileId, Principal, Secret};
-use env_file::Pair;
+use env_file::KeyPair;
 use ops::shell::word;
 use serde_json::json;
 
 /// Fails without a client certificate, since in an open cluster the masters cannot authenticate a gateway.
-pub fn need_certificates(client: &Client) -> anyhow::Result<()> {
+pub fn ensure_certificate(client: &Client) -> anyhow::Result<()> {
     ensure!(
         client.has_certificate(),
         "S3 keys and gateways need a cluster with certificates. If this one is open, `cairn admin security permissive` \
@@ -24,7 +24,7 @@ pub fn need_certificates(client: &Client) -> anyhow::Result<()> {
 }
 
 /// An S3 key that reads and writes everything, and does not expire.
-pub fn unlimited(name: String, pair: &Pair) -> NewS3Key {
+pub fn unrestricted_key(name: String, pair: &KeyPair) -> NewS3Key {
     let (id, secret) = (pair.id.clone(), Secret(pair.secret.clone().into_bytes()));
     NewS3Key { name, id, secret, root: FileId::ROOT, write: true, ms: None }
 }
@@ -34,14 +34,15 @@ pub fn unlimited(name: String, pair: &Pair) -> NewS3Key {
 pub async fn add(client: &Client, new: &NewClient, root: FileId, json: bool) -> anyhow::Result<()> {
     let name = &new.name;
     let (pair, file) = match &new.from {
-        Some(from) => (Pair::read(from)?, None),
-        None => (Pair::random(), Some(certificates::begin_file(name, "env")?)),
+        Some(from) => (KeyPair::read(from)?, None),
+        None => (KeyPair::random(), Some(certificates::prepare_credential_file(name, "env")?)),
     };
-    let key = NewS3Key { root, write: !new.read_only, ms: new.ms(), ..unlimited(name.clone(), &pair) };
+    let key =
+        NewS3Key { root, write: !new.read_only, ms: new.lifetime_ms(), ..unlimited(name.clone(), &pair) };
     let who = Principal::Client(client.add_s3_key(key).await?);
     let path = match file {
         Some((path, file)) => {
-            certificates::finish_file(client, who, name, file, &pair.text()).await?;
+            certificates::write_credential_file(client, who, name, file, &pair.text()).await?;
             Some(path)
         }
         None => None,
@@ -62,7 +63,7 @@ pub async fn add(client: &Client, new: &NewClient, root: FileId, json: bool) -> 
 }
 
 /// Prints an S3 key, in the columns and with the fields of other clients.
-pub fn show(key: &S3KeyItem, roots: &Roots, json: bool) {
+pub fn show(key: &S3KeyItem, roots: &RootPaths, json: bool) {
     let S3KeyItem { client, name, id, root, write, ms } = key;
     let who = Principal::Client(*client).to_string();
     let root = Some(root).filter(|root| **root != FileId::ROOT);
@@ -77,5 +78,5 @@ pub fn show(key: &S3KeyItem, roots: &Roots, json: bool) {
     }
     let may = if *write { "read and write" } else { "read-only" };
     let within = root.map_or(String::new(), |root| format!(", only in {}", roots.name(*root)));
-    println!("{who:<9} {name:<20} {may:<15} S3 key {id}{within}{}", ends_in(*ms));
+    println!("{who:<9} {name:<20} {may:<15} S3 key {id}{within}{}", format_expiry(*ms));
 }

@@ -2,8 +2,8 @@
 //! one.
 
 use crate::args::SecurityCommand;
-use crate::support::find_cluster::{self, DEFAULT_DIR, accepts, cluster_dir, read_file};
-use crate::support::output::{eprint_line, print, print_as, waiting};
+use crate::support::find_cluster::{self, DEFAULT_DIR, cluster_dir, is_listening, read_file};
+use crate::support::output::{eprint_line, print, print_as, wait_notifier};
 use crate::support::own_clusters::{self, ADMINISTRATOR_FILE};
 use anyhow::{Context, bail, ensure};
 use client::{Client, ClientFile, Config, Security};
@@ -21,14 +21,14 @@ use std::time::Duration;
 /// The name of the first administrator.
 const ADMINISTRATOR: &str = "admin";
 /// How often to check whether all servers have certificates.
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Timeout for a request over TLS. Masters that have no certificates yet refuse TLS at once.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(3);
+const TLS_REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub async fn run(command: SecurityCommand, cluster: &Option<String>, json: bool) -> anyhow::Result<()> {
     match command {
-        SecurityCommand::Permissive { config } => permissive(cluster, config.as_deref(), json).await,
-        SecurityCommand::Required { yes } => required(cluster, yes, json).await,
+        SecurityCommand::Permissive { config } => make_permissive(cluster, config.as_deref(), json).await,
+        SecurityCommand::Required { yes } => require_certificates(cluster, yes, json).await,
     }
 }
 
@@ -55,18 +55,18 @@ pub fn advice(security: Security) -> Option<&'static str> {
 }
 
 /// A master on this machine, and where the administrator's file goes.
-struct Place {
+struct LocalMaster {
     master: master::config::Config,
     administrator: PathBuf,
 }
 
-impl Place {
+impl LocalMaster {
     /// Finds the master from its configuration file, or else in a directory that `cairn up` made.
-    fn find(cluster: &Option<String>, config: Option<&Path>) -> anyhow::Result<Place> {
+    fn find(cluster: &Option<String>, config: Option<&Path>) -> anyhow::Result<LocalMaster> {
         let read = |path: &Path| master::config::Config::read(path).map_err(anyhow::Error::msg);
         if let Some(config) = config {
             let administrator = std::path::absolute(ADMINISTRATOR_FILE)?;
-            return Ok(Place { master: read(config)?, administrator });
+            return Ok(LocalMaster { master: read(config)?, administrator });
         }
         let dir = cluster_dir(cluster).with_context(|| {
             format!(
@@ -80,18 +80,18 @@ impl Place {
         let masters = names.iter().filter(|name| name.starts_with('m'));
         let masters = masters.map(|name| read(&dir.join(name).join("config.toml")));
         let masters = masters.collect::<anyhow::Result<Vec<_>>>()?;
-        let master = masters.into_iter().find(|master| accepts(&master.listen));
+        let master = masters.into_iter().find(|master| is_listening(&master.listen));
         let master = master.with_context(|| format!("no master in {} is running", dir.display()))?;
-        Ok(Place { master, administrator: dir.join(ADMINISTRATOR_FILE) })
+        Ok(LocalMaster { master, administrator: dir.join(ADMINISTRATOR_FILE) })
     }
 
     /// Whether a new certificate authority is in the master's directory, and the master has yet to adopt it.
-    fn is_begun(&self) -> bool {
+    fn has_pending_authority(&self) -> bool {
         self.master.dir.join(FOUNDING).exists()
     }
 
     /// The message if an earlier call has made the administrator's file in another directory, or if the file is lost.
-    fn without_administrator(&self) -> String {
+    fn missing_admin_message(&self) -> String {
         let administrator = self.administrator.display();
         format!(
             "this cluster has an authority already, but {administrator} is not the file of its administrator. Repeat this in \
@@ -103,7 +103,7 @@ impl Place {
 
     /// Creates the certificate authority and the first administrator. The master adopts the authority when it
     /// finds the `FOUNDING` file in its directory.
-    fn begin(&self, masters: Vec<String>) -> anyhow::Result<ClientFile> {
+    fn create_authority(&self, masters: Vec<String>) -> anyhow::Result<ClientFile> {
         let mut founding = Founding::new(self.master.cluster_id(), masters);
         let file = founding.admit(Principal::Client(ClientNumber(1)), ADMINISTRATOR);
         // The administrator's file comes first: without it, a closed cluster could not be administered.
@@ -113,9 +113,9 @@ impl Place {
     }
 }
 
-async fn permissive(cluster: &Option<String>, config: Option<&Path>, json: bool) -> anyhow::Result<()> {
-    let place = match Place::find(cluster, config) {
-        Ok(place) => Some(place),
+async fn make_permissive(cluster: &Option<String>, config: Option<&Path>, json: bool) -> anyhow::Result<()> {
+    let local = match LocalMaster::find(cluster, config) {
+        Ok(local) => Some(local),
         Err(error) if config.is_some() => return Err(error),
         // A client with a certificate needs no local master to make the cluster permissive.
         Err(error) => match find_cluster::find(cluster).and_then(|config| Ok(Client::new(config)?)) {
@@ -123,15 +123,15 @@ async fn permissive(cluster: &Option<String>, config: Option<&Path>, json: bool)
             _ => return Err(error),
         },
     };
-    let reached = match &place {
-        Some(Place { master, .. }) if config.is_some() => {
+    let reached = match &local {
+        Some(LocalMaster { master, .. }) if config.is_some() => {
             Config { cluster: Some(master.cluster_id()), ..Config::new(vec![master.listen.clone()]) }
         }
         _ => find_cluster::find(cluster)?,
     };
-    let tell = waiting(&reached);
-    let client = Client::connect_telling(reached, tell).await?;
-    let Some(place) = place.filter(|_| !client.has_certificate()) else {
+    let on_wait = wait_notifier(&reached);
+    let client = Client::connect_telling(reached, on_wait).await?;
+    let Some(local) = local.filter(|_| !client.has_certificate()) else {
         client.require_certificates(false).await?;
         print_as(json, &json!({"security": "permissive"}), advice(Security::Permissive).unwrap_or_default());
         return Ok(());
@@ -139,20 +139,20 @@ async fn permissive(cluster: &Option<String>, config: Option<&Path>, json: bool)
 
     let waits = |wanting: &str| eprint_line(format_args!("cairn: waiting for {wanting}"));
     let masters = client.wait_for_feature(Feature::Certificates, waits).await?;
-    let file = match earlier_attempt(&place).await? {
+    let file = match earlier_attempt(&local).await? {
         Some(file) => file,
         None => {
             // The master would discard a second certificate authority.
-            ensure!(!has_authority(&client).await?, "{}", place.without_administrator());
-            place.begin(masters.clone())?
+            ensure!(!has_authority(&client).await?, "{}", local.missing_admin_message());
+            local.create_authority(masters.clone())?
         }
     };
     let administrator = administrator(&file)?;
     wait_for_certificates(&client, &administrator, &masters).await?;
-    own_clusters::link(&place.administrator, &file)?;
-    let shown = place.administrator.display();
+    own_clusters::link(&local.administrator, &file)?;
+    let shown = local.administrator.display();
     match json {
-        true => print(&json!({"security": "permissive", "file": place.administrator})),
+        true => print(&json!({"security": "permissive", "file": local.administrator})),
         false => println!(
             "all servers have certificates, and callers without one are still served. {shown} is the file of the \
              administrator: keep it secret.\nNext: `cairn admin client add NAME` for each other client, then `cairn \
@@ -174,29 +174,29 @@ async fn has_authority(client: &Client) -> anyhow::Result<bool> {
 
 fn administrator(file: &ClientFile) -> anyhow::Result<Client> {
     let config = Config::of_file(file).map_err(anyhow::Error::msg)?;
-    Ok(Client::new(Config { deadline: ANSWERED_WITHIN, ..config })?)
+    Ok(Client::new(Config { deadline: TLS_REPLY_TIMEOUT, ..config })?)
 }
 
 /// The administrator's file left by an interrupted run, if the masters have adopted its certificate authority
 /// or are about to.
-async fn earlier_attempt(place: &Place) -> anyhow::Result<Option<ClientFile>> {
-    if !place.administrator.exists() {
+async fn earlier_attempt(local: &LocalMaster) -> anyhow::Result<Option<ClientFile>> {
+    if !local.administrator.exists() {
         ensure!(
-            !place.is_begun(),
+            !local.has_pending_authority(),
             "{} is missing. If you cannot find it, delete {}, and repeat this",
-            place.administrator.display(),
-            place.master.dir.join(FOUNDING).display()
+            local.administrator.display(),
+            local.master.dir.join(FOUNDING).display()
         );
         return Ok(None);
     }
-    let file = read_file(&place.administrator)?;
+    let file = read_file(&local.administrator)?;
     ensure!(
-        file.cluster == place.master.cluster_id().to_string(),
+        file.cluster == local.master.cluster_id().to_string(),
         "{} belongs to cluster {}: give this command in another directory",
-        place.administrator.display(),
+        local.administrator.display(),
         file.cluster
     );
-    if place.is_begun() {
+    if local.has_pending_authority() {
         return Ok(Some(file));
     }
     match administrator(&file)?.members().await {
@@ -207,7 +207,7 @@ async fn earlier_attempt(place: &Place) -> anyhow::Result<Option<ClientFile>> {
             format!(
                 "the masters do not answer; repeat this when they do. If you have deleted `{FOUNDING}` to begin again, \
                  delete {}, too",
-                place.administrator.display()
+                local.administrator.display()
             )
         }),
     }
@@ -219,7 +219,7 @@ async fn wait_for_certificates(
     administrator: &Client,
     masters: &[String],
 ) -> anyhow::Result<()> {
-    let mut told = String::new();
+    let mut printed = String::new();
     loop {
         let found =
             async { client::Result::Ok((administrator.members().await?, administrator.stores().await?)) };
@@ -238,23 +238,23 @@ async fn wait_for_certificates(
                     names.join(", ")
                 )
             }
-            Err(_) => match silent(client, masters).await {
+            Err(_) => match find_unresponsive(client, masters).await {
                 Some(addr) => format!("the master at {addr}, which does not answer: start it, or remove it"),
                 None => {
                     "the certificates of the masters. The log of the leading master names problems".into()
                 }
             },
         };
-        if wanting != told {
+        if wanting != printed {
             eprint_line(format_args!("cairn: waiting for {wanting}"));
-            told = wanting;
+            printed = wanting;
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// The address of a master that does not answer.
-async fn silent<'a>(client: &Client, masters: &'a [String]) -> Option<&'a str> {
+async fn find_unresponsive<'a>(client: &Client, masters: &'a [String]) -> Option<&'a str> {
     for addr in masters {
         if client.identity_of(addr).await.is_none() {
             return Some(addr);
@@ -263,10 +263,10 @@ async fn silent<'a>(client: &Client, masters: &'a [String]) -> Option<&'a str> {
     None
 }
 
-async fn required(cluster: &Option<String>, cut_off: bool, json: bool) -> anyhow::Result<()> {
+async fn require_certificates(cluster: &Option<String>, cut_off: bool, json: bool) -> anyhow::Result<()> {
     let config = find_cluster::find(cluster)?;
-    let tell = waiting(&config);
-    let client = Client::connect_telling(config, tell).await?;
+    let on_wait = wait_notifier(&config);
+    let client = Client::connect_telling(config, on_wait).await?;
     ensure!(
         client.has_certificate(),
         "this needs the credential file of an administrator. In an open cluster, begin with `cairn admin security \
@@ -299,7 +299,7 @@ async fn required(cluster: &Option<String>, cut_off: bool, json: bool) -> anyhow
     client.require_certificates(true).await?;
     if let Some(dir) = cluster_dir(cluster) {
         let dir = dir.canonicalize()?;
-        if let Some(file) = complete(&dir)? {
+        if let Some(file) = install_admin_file(&dir)? {
             own_clusters::link(&dir.join(CLIENT_FILE), &file)?;
         }
     }
@@ -319,7 +319,7 @@ async fn chunkservers_without_certificate(client: &Client) -> anyhow::Result<BTr
 
 /// Moves the administrator's file to `cluster.toml` in a directory of `cairn up`. This waits until the
 /// cluster is closed, because older builds cannot read that file. Returns the file if anything was changed.
-fn complete(dir: &Path) -> anyhow::Result<Option<ClientFile>> {
+fn install_admin_file(dir: &Path) -> anyhow::Result<Option<ClientFile>> {
     let (administrator, cluster) = (dir.join(ADMINISTRATOR_FILE), dir.join(CLIENT_FILE));
     if administrator.symlink_metadata().is_ok_and(|found| found.is_symlink()) {
         return Ok(None);
@@ -353,14 +353,14 @@ mod tests {
         let (administrator, cluster) = (dir.path().join(ADMINISTRATOR_FILE), dir.path().join(CLIENT_FILE));
         let open = "cluster = \"00000000000000aa\"\nmasters = [\"127.0.0.1:7000\"]\n";
         std::fs::write(&cluster, open).unwrap();
-        assert!(complete(dir.path()).unwrap().is_none());
+        assert!(install_admin_file(dir.path()).unwrap().is_none());
         assert_eq!(std::fs::read_to_string(&cluster).unwrap(), open, "there is no administrator");
         assert!(!administrator.exists());
         let mut founding = Founding::new(ClusterId(0xaa), vec!["127.0.0.1:7000".into()]);
         let file = founding.admit(Principal::Client(ClientNumber(1)), ADMINISTRATOR);
         std::fs::write(&administrator, toml::to_string(&file).unwrap()).unwrap();
         for is_new in [true, false, true, false] {
-            let completed = complete(dir.path()).unwrap();
+            let completed = install_admin_file(dir.path()).unwrap();
             assert_eq!(completed.map(|completed| completed.key), is_new.then(|| file.key.clone()));
             assert_eq!(read_file(&cluster).unwrap().key, file.key);
             assert_eq!(std::fs::read_link(&administrator).unwrap(), Path::new(CLIENT_FILE));

@@ -8,7 +8,7 @@ use common::{Code, no_leader};
 use serde_json::{Value, json};
 
 /// A slow request, and the name of the server that recorded it.
-pub type Found = (String, SlowRequest);
+pub type ServerRequest = (String, SlowRequest);
 
 /// Prints the slow requests, oldest first, or only the request with the id `number`.
 pub async fn run(config: Config, number: Option<&str>, json: bool) -> anyhow::Result<()> {
@@ -29,7 +29,7 @@ pub async fn run(config: Config, number: Option<&str>, json: bool) -> anyhow::Re
 
 /// Fetches the slow requests of masters and stores from all masters, oldest first. Also returns the masters
 /// that did not reply.
-async fn collect(client: &Client) -> anyhow::Result<(Vec<Found>, Vec<String>)> {
+async fn collect(client: &Client) -> anyhow::Result<(Vec<ServerRequest>, Vec<String>)> {
     let statuses = client.statuses().await;
     let Some(latest) = no_leader::latest(&statuses) else {
         bail!("no master answers; `cairn admin health` says what to do");
@@ -52,8 +52,8 @@ async fn collect(client: &Client) -> anyhow::Result<(Vec<Found>, Vec<String>)> {
     Ok((found, silent))
 }
 
-fn select<'a>(found: &'a [Found], number: Option<&str>) -> Vec<&'a Found> {
-    let is_wanted = |(_, request): &&Found| {
+fn select<'a>(found: &'a [ServerRequest], number: Option<&str>) -> Vec<&'a ServerRequest> {
+    let is_wanted = |(_, request): &&ServerRequest| {
         number.is_none_or(|number| request.request.is_some_and(|request| request.to_string() == number))
     };
     found.iter().filter(is_wanted).collect()

@@ -17,10 +17,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Timeout for the leader's reply. Covers an election and the stores' first heartbeats.
-const LEADER_WITHIN: Duration = Duration::from_millis(1500);
+const LEADER_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Additional time if a majority of masters answers that there is no leader, since they will elect one.
-const ELECTED_WITHIN: Duration = Duration::from_secs(5);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A master in the status table.
 struct Row<'a> {
@@ -52,12 +52,12 @@ fn latest(answers: &BTreeMap<u64, Status>) -> Option<&Status> {
 
 /// Whether a quorum of masters replies and supports health reports, so that waiting for an election is
 /// worthwhile.
-fn elects(answers: &BTreeMap<u64, Status>) -> bool {
+fn can_elect_leader(answers: &BTreeMap<u64, Status>) -> bool {
     has_majority(answers) && latest(answers).is_some_and(|latest| latest.knows(Feature::Health))
 }
 
 /// Describes under-replication from the status of an older leader, which does not count live replicas.
-fn problem_of_earlier(leader: &Status) -> Option<String> {
+fn legacy_replica_problem(leader: &Status) -> Option<String> {
     let Status { degraded, chunks, .. } = leader;
     (*degraded > 0).then(|| format!("{degraded} of {chunks} chunks have too few replicas"))
 }
@@ -65,41 +65,41 @@ fn problem_of_earlier(leader: &Status) -> Option<String> {
 impl MasterAnswers {
     /// Queries all masters concurrently: the configured masters, and any further members listed in their
     /// replies.
-    async fn ask(config: &Config) -> anyhow::Result<MasterAnswers> {
+    async fn query(config: &Config) -> anyhow::Result<MasterAnswers> {
         let client = Client::new(config.clone())?;
-        let ask = |addr: String| {
+        let query = |addr: String| {
             let client = &client;
             async move { tokio::join!(client.status_of(&addr), client.version_of(&addr)) }
         };
         let all = async {
             let mut known = config.masters.clone();
-            let mut asked: FuturesUnordered<_> = known.iter().cloned().map(ask).collect();
+            let mut asked: FuturesUnordered<_> = known.iter().cloned().map(query).collect();
             let (mut answers, mut versions) = (BTreeMap::new(), BTreeMap::new());
             while let Some((answer, version)) = asked.next().await {
                 let Some(status) = answer else { continue };
                 for (_, addr, _) in status.masters.iter().filter(|(id, ..)| *id != status.id) {
                     if !known.contains(addr) {
                         known.push(addr.clone());
-                        asked.push(ask(addr.clone()));
+                        asked.push(query(addr.clone()));
                     }
                 }
                 versions.extend(version.map(|version| (status.id, version)));
                 answers.insert(status.id, status);
             }
             let members = latest(&answers).map_or(vec![], |s| s.masters.clone());
-            let findings = crate::admin::masters::compare(&client, &members, &answers).await;
+            let findings = crate::admin::masters::check_membership(&client, &members, &answers).await;
             (answers, versions, findings)
         };
         let mut asked = std::pin::pin!(client.health());
         let ((answers, versions, findings), mut health) =
-            tokio::join!(all, client.within(LEADER_WITHIN, &mut asked));
-        if health.is_none() && elects(&answers) {
-            health = tokio::time::timeout(ELECTED_WITHIN, asked).await.ok();
+            tokio::join!(all, client.within(LEADER_TIMEOUT, &mut asked));
+        if health.is_none() && can_elect_leader(&answers) {
+            health = tokio::time::timeout(ELECTION_TIMEOUT, asked).await.ok();
         }
         if matches!(health, Some(Ok(_))) && !has_majority(&answers) {
             // A leader that has lost its quorum keeps replying for up to one election timeout.
             tokio::time::sleep(Duration::from_millis(ELECTION_MS_MAX)).await;
-            health = client.within(LEADER_WITHIN, client.health()).await;
+            health = client.within(LEADER_TIMEOUT, client.health()).await;
         }
         let refusal = match &health {
             Some(Err(client::Error::Refused(refusal))) if answers.is_empty() => Some(refusal.to_string()),
@@ -107,11 +107,11 @@ impl MasterAnswers {
         };
         let health = health.and_then(Result::ok);
         let security = match &health {
-            Some(_) => client.within(LEADER_WITHIN, client.security()).await.and_then(Result::ok),
+            Some(_) => client.within(LEADER_TIMEOUT, client.security()).await.and_then(Result::ok),
             None => None,
         };
         let erasure = match &health {
-            Some(_) => client.within(LEADER_WITHIN, client.erasure(b"/")).await.and_then(Result::ok),
+            Some(_) => client.within(LEADER_TIMEOUT, client.erasure(b"/")).await.and_then(Result::ok),
             None => None,
         };
         Ok(MasterAnswers { answers, versions, findings, health, security, erasure, refusal })
@@ -127,14 +127,14 @@ impl MasterAnswers {
     }
 
     /// Whether the leader is of an earlier version, which does not count live replicas.
-    fn is_earlier(&self) -> bool {
+    fn has_legacy_leader(&self) -> bool {
         let leads = |s: &&Status| s.leader == Some(s.id);
         self.health.is_none() && self.answers.values().find(leads).is_some_and(|s| !s.knows(Feature::Health))
     }
 
     /// Why there is no reliable leader; none if there is one.
-    fn without_leader(&self, rows: &[Row]) -> Option<String> {
-        if self.health.is_some() || self.is_earlier() {
+    fn no_leader_reason(&self, rows: &[Row]) -> Option<String> {
+        if self.health.is_some() || self.has_legacy_leader() {
             return None;
         }
         let voters = rows.iter().filter(|row| row.votes).count();
@@ -152,11 +152,11 @@ impl MasterAnswers {
     }
 
     /// Returns the problems, which make the command fail, and informational notes.
-    fn find_problems(&self, headless: Option<String>) -> (Vec<String>, Vec<String>) {
-        let (has_leader, mut notes) = (headless.is_none(), self.findings.notes.clone());
-        let mut problems: Vec<String> = headless.into_iter().collect();
+    fn find_problems(&self, no_leader: Option<String>) -> (Vec<String>, Vec<String>) {
+        let (has_leader, mut notes) = (no_leader.is_none(), self.findings.notes.clone());
+        let mut problems: Vec<String> = no_leader.into_iter().collect();
         problems.extend(self.findings.problems.iter().cloned());
-        if self.differ() {
+        if self.digests_differ() {
             problems.push("a master has another state than the others".into());
         }
         if has_leader {
@@ -173,7 +173,7 @@ impl MasterAnswers {
         match (&self.health, latest(&self.answers)) {
             (Some(health), _) => problems.extend(replicas::problem(health)),
             (None, Some(status)) if has_leader => {
-                problems.extend(problem_of_earlier(status));
+                problems.extend(legacy_replica_problem(status));
                 let note =
                     "how many replicas are live is not known: the leading master is of an earlier version";
                 notes.push(note.into());
@@ -183,20 +183,20 @@ impl MasterAnswers {
         (problems, notes)
     }
 
-    fn differ(&self) -> bool {
+    fn digests_differ(&self) -> bool {
         let digests: Vec<(u64, u64)> = self.answers.values().map(|s| s.digest).collect();
         digests.iter().any(|a| digests.iter().any(|b| a.0 == b.0 && a.1 != b.1))
     }
 }
 
 pub async fn run(config: Config, json: bool) -> anyhow::Result<()> {
-    let seen = MasterAnswers::ask(&config).await?;
+    let seen = MasterAnswers::query(&config).await?;
     let rows = seen.rows(&config);
-    let headless = seen.without_leader(&rows);
-    let differ = seen.differ();
+    let no_leader = seen.no_leader_reason(&rows);
+    let differ = seen.digests_differ();
     let latest = latest(&seen.answers);
-    let leader = latest.and_then(|s| s.leader).filter(|_| headless.is_none());
-    let (problems, notes) = seen.find_problems(headless.clone());
+    let leader = latest.and_then(|s| s.leader).filter(|_| no_leader.is_none());
+    let (problems, notes) = seen.find_problems(no_leader.clone());
     if json {
         let master = |Row { id, addr, votes, status: s }: &Row| {
             json!({"id": id, "addr": addr, "votes": votes, "answers": s.is_some(),
@@ -210,12 +210,12 @@ pub async fn run(config: Config, json: bool) -> anyhow::Result<()> {
             "files": latest.map(|s| s.files), "chunks": latest.map(|s| s.chunks),
             "degraded": latest.map(|s| s.degraded), "stores": latest.map(|s| s.stores.0),
             "stores_up": latest.map(|s| s.stores.1), "digests_agree": !differ,
-            "rules": latest.map(|s| s.rules.0), "majority": headless.is_none(), "healthy": problems.is_empty(),
+            "rules": latest.map(|s| s.rules.0), "majority": no_leader.is_none(), "healthy": problems.is_empty(),
             "problems": all_problems, "security": seen.security.map(name),
             "erasure": seen.erasure.as_ref().map(strips::report_json)});
         if let Some(health) = &seen.health {
             all["degraded"] = health.lacking().into();
-            replicas::add_to(&mut all, health);
+            replicas::add_to_json(&mut all, health);
         }
         print(&all);
     } else {
@@ -226,7 +226,7 @@ pub async fn run(config: Config, json: bool) -> anyhow::Result<()> {
                 "term {}, {}, {}, {} of {} stores up, rules {}, digests {}",
                 s.term,
                 plural(s.files, "file", "files"),
-                replicas::chunks(s.chunks),
+                replicas::format_chunks(s.chunks),
                 s.stores.1,
                 s.stores.0,
                 s.rules.0,
@@ -238,7 +238,7 @@ pub async fn run(config: Config, json: bool) -> anyhow::Result<()> {
             if replicas::problem(health).is_none() {
                 println!("every chunk has all its live replicas");
             } else if seen.erasure.as_ref().is_some_and(|report| report.coded.chunks > 0) {
-                println!("{}", strips::COUNTED_AS);
+                println!("{}", strips::REPLICA_COUNT_NOTE);
             }
         }
         seen.erasure.iter().flat_map(strips::lines).for_each(|line| println!("{line}"));

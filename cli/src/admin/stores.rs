@@ -48,15 +48,15 @@ pub async fn run(client: &Client, json: bool) -> anyhow::Result<()> {
         }
         return Ok(());
     }
-    let lines = wide(&rows);
+    let lines = wide_table(&rows);
     let width = terminal_size().map_or(usize::MAX, |(columns, _)| columns);
     let fits = lines.iter().all(|line| line.chars().count() <= width);
-    (if fits { lines } else { narrow(&rows) }).iter().for_each(|line| println!("{line}"));
+    (if fits { lines } else { narrow_table(&rows) }).iter().for_each(|line| println!("{line}"));
     Ok(())
 }
 
 /// Resolves a chunkserver's id, host name or IP address from the command line.
-pub async fn server(client: &Client, name: Option<ServerName>) -> anyhow::Result<Option<ServerId>> {
+pub async fn resolve_server(client: &Client, name: Option<ServerName>) -> anyhow::Result<Option<ServerId>> {
     let host = match name {
         None => return Ok(None),
         Some(ServerName::Id(id)) => return Ok(Some(id)),
@@ -79,7 +79,7 @@ pub async fn server(client: &Client, name: Option<ServerName>) -> anyhow::Result
 }
 
 /// Resolves a store's or a chunkserver's name from the command line to store ids.
-pub async fn named(client: &Client, name: StoreName) -> anyhow::Result<Vec<StoreId>> {
+pub async fn resolve_stores(client: &Client, name: StoreName) -> anyhow::Result<Vec<StoreId>> {
     let server = match name {
         StoreName::Store(store) => return Ok(vec![store]),
         StoreName::AllOf(server) => server,
@@ -112,7 +112,7 @@ fn state(Row { info: s, is_drained, .. }: &Row) -> &'static str {
     }
 }
 
-fn place(details: Option<&StoreDetails>) -> String {
+fn location(details: Option<&StoreDetails>) -> String {
     let text = match details {
         Some(p) if p.disk.is_empty() => format!("{}:{}", p.host, p.dir),
         Some(p) => format!("{}:{} ({})", p.host, p.dir, p.disk),
@@ -130,7 +130,7 @@ fn version_width(rows: &[Row]) -> usize {
     rows.iter().map(|row| version(row.details).chars().count()).max().unwrap_or(0).max(8)
 }
 
-fn full(s: &StoreInfo) -> f64 {
+fn used_percent(s: &StoreInfo) -> f64 {
     s.used as f64 * 100.0 / s.capacity.max(1) as f64
 }
 
@@ -139,16 +139,16 @@ fn scrub_percent(scrub: Option<&StoreScrub>) -> Option<f64> {
 }
 
 /// How much of the scrub's present pass is done.
-fn progress(scrub: Option<&StoreScrub>) -> String {
+fn scrub_progress(scrub: Option<&StoreScrub>) -> String {
     scrub_percent(scrub).map_or("?".into(), |percent| format!("{percent:.1}%"))
 }
 
 /// How long ago the last scrub pass ended.
-fn scrubbed(scrub: Option<&StoreScrub>) -> String {
+fn last_scrub_age(scrub: Option<&StoreScrub>) -> String {
     scrub.map_or("?".into(), |scrub| format!("{} ago", format_age(scrub.scrubbed_ms)))
 }
 
-fn wide(rows: &[Row]) -> Vec<String> {
+fn wide_table(rows: &[Row]) -> Vec<String> {
     let width = version_width(rows);
     let head = format!(
         "{:>6} {:>6} {:<10} {:<22} {:<5} {:>12} {:>12} {:>6}  {:<width$} {:>5} {:>11}  host:directory (disk)",
@@ -175,17 +175,17 @@ fn wide(rows: &[Row]) -> Vec<String> {
             state(row),
             format_bytes(s.used),
             format_bytes(s.capacity),
-            full(s),
+            used_percent(s),
             version(*details),
-            progress(*scrub),
-            scrubbed(*scrub),
-            place(*details)
+            scrub_progress(*scrub),
+            last_scrub_age(*scrub),
+            location(*details)
         )
     };
     std::iter::once(head).chain(rows.iter().map(line)).collect()
 }
 
-fn narrow(rows: &[Row]) -> Vec<String> {
+fn narrow_table(rows: &[Row]) -> Vec<String> {
     let width = version_width(rows);
     let head = format!(
         "{:>6} {:>6} {:<5} {:>10} {:>10} {:>6}  {:<width$} rack",
@@ -200,12 +200,16 @@ fn narrow(rows: &[Row]) -> Vec<String> {
             state(row),
             format_bytes(s.used),
             format_bytes(s.capacity),
-            full(s),
+            used_percent(s),
             version(*details),
             printable(s.rack.as_bytes())
         );
-        let second = format!("{:14}{} at {}", "", place(*details), s.addr);
-        [first, second, format!("{:14}scrub {}, scrubbed {}", "", progress(*scrub), scrubbed(*scrub))]
+        let second = format!("{:14}{} at {}", "", location(*details), s.addr);
+        [
+            first,
+            second,
+            format!("{:14}scrub {}, scrubbed {}", "", scrub_progress(*scrub), last_scrub_age(*scrub)),
+        ]
     };
     std::iter::once(head).chain(rows.iter().flat_map(lines)).collect()
 }
@@ -235,7 +239,7 @@ mod tests {
             ["host", "dir", "disk", "version"].map(|name| format!("\x1b[2J{name}\n"));
         let details = StoreDetails { host, dir, disk, version };
         let rows = [Row { info: &info, details: Some(&details), is_drained: false, scrub: None }];
-        for lines in [wide(&rows), narrow(&rows)] {
+        for lines in [wide_table(&rows), narrow_table(&rows)] {
             let text = lines.concat();
             assert!(!text.contains(char::is_control), "{text:?}");
             for name in ["[31mrack", "[2Jhost", "[2Jdir", "[2Jdisk", "[2Jversion"] {
@@ -256,7 +260,7 @@ mod tests {
         let scrub =
             StoreScrub { store: info.store, scrubbed_ms: 3 * 86_400_000, period_ms: 1, per_mille: Some(214) };
         let rows = [Row { info: &info, details: Some(&details), is_drained: false, scrub: Some(&scrub) }];
-        let (wide, narrow) = (wide(&rows), narrow(&rows));
+        let (wide, narrow) = (wide_table(&rows), narrow_table(&rows));
         assert_eq!((wide.len(), narrow.len()), (2, 4));
         assert!(narrow.iter().all(|line| line.len() <= 80), "{narrow:#?}");
         let shown =

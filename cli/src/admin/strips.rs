@@ -1,6 +1,6 @@
 //! Describes erasure-coded chunks, which have strips instead of replicas, as text or JSON.
 
-use crate::admin::replicas::chunks;
+use crate::admin::replicas::format_chunks;
 use crate::support::output::{format_bytes, plural};
 use client::{Client, Code, ErasureCode, ErasureReport, RepairItem, ReplicaView};
 use common::wire::ChunkConfig;
@@ -10,11 +10,11 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 /// Explains to the user how erasure-coded chunks appear in replica counts.
-pub const COUNTED_AS: &str =
+pub const REPLICA_COUNT_NOTE: &str =
     "a coded chunk counts as one replica more than the strips that it can still lose";
 
 /// Maximum number of concurrent requests for chunk configurations.
-const ASKED_AT_ONCE: usize = 16;
+const CONCURRENT_REQUESTS: usize = 16;
 
 /// The state of erasure coding. `None` if the masters are of an earlier build, or this client is no administrator.
 pub async fn report(client: &Client, path: &[u8]) -> client::Result<Option<ErasureReport>> {
@@ -25,7 +25,7 @@ pub async fn report(client: &Client, path: &[u8]) -> client::Result<Option<Erasu
 }
 
 /// Whether the cluster has coded chunks.
-pub async fn are_used(client: &Client) -> client::Result<bool> {
+pub async fn has_coded_chunks(client: &Client) -> client::Result<bool> {
     Ok(report(client, b"/").await?.is_some_and(|report| report.coded.chunks > 0))
 }
 
@@ -40,7 +40,7 @@ pub fn lines(report: &ErasureReport) -> Vec<String> {
         count => format!(
             "erasure coding: {} in {}, stored in {}, which saves {}",
             format_bytes(coded.bytes),
-            chunks(count),
+            format_chunks(count),
             format_bytes(coded.stored_bytes),
             format_bytes(coded.saved_bytes())
         ),
@@ -52,7 +52,7 @@ pub fn lines(report: &ErasureReport) -> Vec<String> {
     match waiting {
         None => lines.push("  the leading master has not yet looked at all chunks".into()),
         Some(waiting) => lines.extend(waiting.iter().map(|item| {
-            format!("  {} in {} waiting: {}", format_bytes(item.bytes), chunks(item.chunks), item.why)
+            format!("  {} in {} waiting: {}", format_bytes(item.bytes), format_chunks(item.chunks), item.why)
         })),
     }
     lines
@@ -111,8 +111,8 @@ pub struct CodedRepairs(BTreeMap<ChunkHandle, (ErasureCode, ChunkConfig)>);
 
 impl CodedRepairs {
     /// Asks the masters which of these chunks are coded.
-    pub async fn among(client: &Client, items: &[RepairItem]) -> client::Result<CodedRepairs> {
-        if items.is_empty() || !are_used(client).await? {
+    pub async fn fetch(client: &Client, items: &[RepairItem]) -> client::Result<CodedRepairs> {
+        if items.is_empty() || !has_coded_chunks(client).await? {
             return Ok(CodedRepairs::default());
         }
         // `config` fails for a lost chunk, but `explain` still returns its configuration.
@@ -125,7 +125,7 @@ impl CodedRepairs {
             config => config.map(|config| Some((item.handle, (config.code()?, config)))),
         };
         let found: Vec<_> =
-            stream::iter(items).map(ask).buffer_unordered(ASKED_AT_ONCE).try_collect().await?;
+            stream::iter(items).map(ask).buffer_unordered(CONCURRENT_REQUESTS).try_collect().await?;
         Ok(CodedRepairs(found.into_iter().flatten().collect()))
     }
 
@@ -139,13 +139,13 @@ impl CodedRepairs {
     }
 
     /// The longest code of the chunks with a strip on one of these stores.
-    pub fn longest_on(&self, is_meant: impl Fn(StoreId) -> bool) -> Option<ErasureCode> {
+    pub fn widest_code_on(&self, is_meant: impl Fn(StoreId) -> bool) -> Option<ErasureCode> {
         let meant = self.0.values().filter(|(_, config)| config.members.iter().any(|store| is_meant(*store)));
         meant.map(|(code, _)| *code).max_by_key(|code| code.strips())
     }
 }
 
-/// Formats the number of live strips, given the equivalent replica count `live` (see `COUNTED_AS`).
+/// Formats the number of live strips, given the equivalent replica count `live` (see `REPLICA_COUNT_NOTE`).
 pub fn live_strips(code: ErasureCode, live: u8) -> String {
     match usize::from(live) {
         0 => format!("fewer than {} of {} strips", code.data(), code.strips()),

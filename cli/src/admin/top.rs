@@ -17,7 +17,7 @@ use std::io::Write;
 use std::time::Duration;
 
 /// Moves the cursor to the first line, and deletes everything below.
-const CLEAR: &str = "\x1b[H\x1b[J";
+const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
 
 /// Maximum length of a host's name in the table.
 const HOST_LENGTH: usize = 15;
@@ -44,14 +44,14 @@ pub struct Options {
 /// and the request is retried.
 pub async fn run(client: &Client, Options { once, clients, json }: Options) -> anyhow::Result<()> {
     loop {
-        let found = if clients { look_at_clients(client).await } else { look_at_stores(client).await };
+        let found = if clients { fetch_client_load(client).await } else { fetch_store_load(client).await };
         let size = terminal_size().filter(|_| !once && !json);
-        let clear = if size.is_some() { CLEAR } else { "" };
+        let clear = if size.is_some() { CLEAR_SCREEN } else { "" };
         match found {
             Ok((_, objects)) if json => objects.iter().for_each(print),
             // Leave the terminal's last line empty, so that the table does not scroll.
             Ok((lines, _)) => {
-                print!("{clear}{}", fitted(lines, size.map_or(usize::MAX, |(_, lines)| lines - 1)))
+                print!("{clear}{}", fit_to_height(lines, size.map_or(usize::MAX, |(_, lines)| lines - 1)))
             }
             Err(error) if once => return Err(error),
             Err(error) if json => eprint_line(format_args!("cairn: {:#}", with_remedy(error))),
@@ -66,14 +66,14 @@ pub async fn run(client: &Client, Options { once, clients, json }: Options) -> a
 }
 
 /// Fetches the clients' load, as table lines and as JSON objects.
-async fn look_at_clients(client: &Client) -> anyhow::Result<(Vec<String>, Vec<Value>)> {
+async fn fetch_client_load(client: &Client) -> anyhow::Result<(Vec<String>, Vec<Value>)> {
     let loads = client.client_loads().await?;
     let loads = loads
         .context("the leading master is of an earlier build, which does not count by client; upgrade it")?;
     Ok((clients::lines(&loads), loads.iter().map(clients::as_json).collect()))
 }
 
-async fn look_at_stores(client: &Client) -> anyhow::Result<(Vec<String>, Vec<Value>)> {
+async fn fetch_store_load(client: &Client) -> anyhow::Result<(Vec<String>, Vec<Value>)> {
     let (stores, figures, details) =
         tokio::try_join!(client.stores(), client.figures(2), client.store_details())?;
     let rows = rows(&stores, &figures, &details);
@@ -112,7 +112,7 @@ fn format_us(us: Option<u64>) -> String {
 }
 
 /// Truncates `text` to `length` characters, ending with an ellipsis.
-fn cut(text: &str, length: usize) -> String {
+fn truncate(text: &str, length: usize) -> String {
     match text.chars().count() > length {
         true => text.chars().take(length - 1).chain(['…']).collect(),
         false => text.to_owned(),
@@ -126,7 +126,8 @@ fn lines(rows: &[Row]) -> Vec<String> {
         "store", "host", "reads/s", "writes/s", "rd MB/s", "wr MB/s", "cp MB/s", "p99", "disk"
     );
     let line = |Row { store, host, up, load, .. }: &Row| {
-        let start = format!("{:>5} {:<15}", store.to_string(), cut(&printable(host.as_bytes()), HOST_LENGTH));
+        let start =
+            format!("{:>5} {:<15}", store.to_string(), truncate(&printable(host.as_bytes()), HOST_LENGTH));
         match load {
             None if *up => format!("{start} no figures yet"),
             None => format!("{start} down"),
@@ -146,7 +147,7 @@ fn lines(rows: &[Row]) -> Vec<String> {
 }
 
 /// Joins the lines of a table, truncated to `lines_max` lines.
-fn fitted(mut lines: Vec<String>, lines_max: usize) -> String {
+fn fit_to_height(mut lines: Vec<String>, lines_max: usize) -> String {
     let all = lines.len();
     if all > lines_max {
         lines.truncate(lines_max.max(2) - 1);
@@ -199,7 +200,7 @@ mod tests {
         let details = [(StoreId(3), StoreDetails { host: "host3".into(), ..StoreDetails::default() })];
         let rows = rows(&stores, &histories, &details);
         assert_eq!(rows.iter().map(|row| row.store.0).collect::<Vec<_>>(), [3, 1, 2, 4]);
-        let text = fitted(lines(&rows), 5);
+        let text = fit_to_height(lines(&rows), 5);
         let lines: Vec<&str> = text.lines().collect();
         assert!(
             lines[1].contains("host3") && lines[1].contains(" 100 ") && lines[1].contains(" 100.0 "),
@@ -207,9 +208,9 @@ mod tests {
         );
         assert!(lines[3].ends_with("down") && lines[4].ends_with("no figures yet"), "{text}");
         assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
-        let few = fitted(super::lines(&rows), 3);
+        let few = fit_to_height(super::lines(&rows), 3);
         assert!(few.lines().count() == 3 && few.ends_with("3 more; --once shows all\n"), "{few}");
-        assert_eq!(cut("a-long-name.example", 10), "a-long-na…");
+        assert_eq!(truncate("a-long-name.example", 10), "a-long-na…");
         assert_eq!(as_json(&rows[0])["reads_per_s"], 100.0);
         assert_eq!(as_json(&rows[3])["reads_per_s"], Value::Null);
     }

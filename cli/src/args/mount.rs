@@ -93,7 +93,7 @@ pub struct Mount {
 
 impl Mount {
     /// Whether the user has chosen the file of the log.
-    pub fn names_log(&self) -> bool {
+    pub fn has_log_option(&self) -> bool {
         let mut words = self.options.iter().flat_map(|list| list.split(','));
         self.log.is_some() || words.any(|word| word.starts_with("log="))
     }

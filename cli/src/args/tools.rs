@@ -50,7 +50,7 @@ pub struct Drill {
     #[arg(long, value_name = "DIR")]
     pub path: Option<OsString>,
     #[command(flatten)]
-    pub life: LifetimeOptions,
+    pub lifetime: LifetimeOptions,
 }
 
 #[derive(Args)]
@@ -77,5 +77,5 @@ pub struct Sim {
     #[arg(long, conflicts_with_all = ["scenario", "seeds", "seed"])]
     pub replay: Option<PathBuf>,
     #[command(flatten)]
-    pub life: LifetimeOptions,
+    pub lifetime: LifetimeOptions,
 }

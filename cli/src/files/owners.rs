@@ -7,18 +7,18 @@ use std::collections::HashMap;
 /// Formats owners. It looks up each name once, since that can be a request to a directory service.
 pub struct Owners {
     is_numeric: bool,
-    known: HashMap<(u32, u32), String>,
+    cache: HashMap<(u32, u32), String>,
 }
 
 impl Owners {
     pub fn new(is_numeric: bool) -> Owners {
-        Owners { is_numeric, known: HashMap::new() }
+        Owners { is_numeric, cache: HashMap::new() }
     }
 
     /// The columns of user and group. They are numbers if this machine has no names for them.
     pub fn columns(&mut self, &Attr { uid, gid, .. }: &Attr) -> &str {
         let has_names = !self.is_numeric;
-        self.known.entry((uid, gid)).or_insert_with(|| {
+        self.cache.entry((uid, gid)).or_insert_with(|| {
             let user = has_names.then(|| User::from_uid(Uid::from_raw(uid)).ok().flatten()).flatten();
             let group = has_names.then(|| Group::from_gid(Gid::from_raw(gid)).ok().flatten()).flatten();
             let user = user.map_or_else(|| uid.to_string(), |user| user.name);

@@ -2,7 +2,7 @@
 
 use crate::support::failures::Failures;
 use crate::support::output::{format_bytes, plural, print, printable};
-use crate::support::paths::{existing, join};
+use crate::support::paths::{existing_path, join};
 use client::{Client, Code, FileKind, Usage};
 use futures::{StreamExt, TryStreamExt};
 use indicatif::ProgressBar;
@@ -11,7 +11,7 @@ use std::cmp::Reverse;
 use std::ffi::{OsStr, OsString};
 
 /// Maximum number of concurrent requests.
-const AT_A_TIME: usize = 16;
+const CONCURRENT_REQUESTS: usize = 16;
 
 pub async fn run(client: &Client, paths: &[OsString], depth: u32, json: bool) -> anyhow::Result<()> {
     let (mut all, mut failures) = (vec![], Failures::new(ProgressBar::hidden()));
@@ -40,7 +40,7 @@ pub async fn run(client: &Client, paths: &[OsString], depth: u32, json: bool) ->
 
 /// The size of a path, and those of the directories below it.
 async fn sizes(client: &Client, typed: &OsStr, depth: u32) -> anyhow::Result<Vec<(Vec<u8>, Usage)>> {
-    let root = existing(client, typed).await?;
+    let root = existing_path(client, typed).await?;
     let mut all = vec![(root.clone(), client.usage(&root).await?)];
     let is_directory = depth > 0 && client.lookup(&root).await?.kind == FileKind::Directory;
     let mut unlisted = Vec::from_iter(is_directory.then_some((root, depth)));
@@ -50,8 +50,9 @@ async fn sizes(client: &Client, typed: &OsStr, depth: u32) -> anyhow::Result<Vec
         let size = async |path: Vec<u8>| {
             unless_deleted(client.usage(&path).await).map(|usage| Some(path).zip(usage))
         };
-        let found =
-            futures::stream::iter(below.map(|entry| join(&dir, &entry.name))).map(size).buffered(AT_A_TIME);
+        let found = futures::stream::iter(below.map(|entry| join(&dir, &entry.name)))
+            .map(size)
+            .buffered(CONCURRENT_REQUESTS);
         for (path, usage) in found.try_collect::<Vec<_>>().await?.into_iter().flatten() {
             unlisted.extend((depth > 1 && usage.entries > 0).then(|| (path.clone(), depth - 1)));
             all.push((path, usage));

@@ -19,19 +19,19 @@ use std::time::Instant;
 pub async fn run(client: Client, command: Snapshot, json: bool) -> anyhow::Result<()> {
     match command {
         Snapshot::Create { dir, name } => {
-            let name = name.map_or_else(|| stamp().into_bytes(), |n| n.as_bytes().to_vec());
+            let name = name.map_or_else(|| default_name().into_bytes(), |n| n.as_bytes().to_vec());
             let began = Instant::now();
             let (dir, attr) = follow(&client, &dir).await?;
             if attr.kind != FileKind::Directory {
                 bail!("{}: not a directory, and only directories have snapshots", printable(&dir));
             }
             let taken = client.take_snapshot(&dir, &name).await;
-            let taken = taken.map_err(|error| about_snapshot(error, &dir, &name))?;
+            let taken = taken.map_err(|error| explain_error(error, &dir, &name))?;
             let ms = began.elapsed().as_millis() as u64;
             print_as(
                 json,
                 &info_json(&taken, Some(ms)),
-                format!("{} ({ms} ms)", printable(&seen_as(&taken))),
+                format!("{} ({ms} ms)", printable(&snapshot_path(&taken))),
             );
             Ok(())
         }
@@ -48,7 +48,7 @@ pub async fn run(client: Client, command: Snapshot, json: bool) -> anyhow::Resul
             println!("{:<20} {:>10} {:>8}  seen as", "taken", "kept", "chunks");
             for s in &all {
                 let (taken, kept) = (local_time(s.taken_ns), format_bytes(s.bytes));
-                println!("{taken:<20} {kept:>10} {:>8}  {}", s.chunks, printable(&seen_as(s)));
+                println!("{taken:<20} {kept:>10} {:>8}  {}", s.chunks, printable(&snapshot_path(s)));
             }
             Ok(())
         }
@@ -66,7 +66,7 @@ pub async fn run(client: Client, command: Snapshot, json: bool) -> anyhow::Resul
             }
             for name in names {
                 let deleted = client.delete_snapshot(&dir, name.as_bytes()).await;
-                deleted.map_err(|error| about_snapshot(error, &dir, name.as_bytes()))?;
+                deleted.map_err(|error| explain_error(error, &dir, name.as_bytes()))?;
             }
             Ok(())
         }
@@ -80,7 +80,7 @@ fn split_snapshot(path: &Path) -> Option<(OsString, OsString)> {
 }
 
 /// Adds the directory and a hint to an error of the masters that mentions only the snapshot's name.
-fn about_snapshot(error: client::Error, dir: &[u8], name: &[u8]) -> anyhow::Error {
+fn explain_error(error: client::Error, dir: &[u8], name: &[u8]) -> anyhow::Error {
     let code = match &error {
         client::Error::Refused(refused) if refused.about == String::from_utf8_lossy(name) => refused.code,
         _ => return error.into(),
@@ -98,19 +98,19 @@ fn about_snapshot(error: client::Error, dir: &[u8], name: &[u8]) -> anyhow::Erro
 }
 
 /// A default name: the time in UTC, so that names sort by time.
-fn stamp() -> String {
+fn default_name() -> String {
     format_time(now_ns()).replace([' ', ':'], "-")
 }
 
 /// The path under which a snapshot can be read.
-fn seen_as(s: &SnapshotInfo) -> Vec<u8> {
+fn snapshot_path(s: &SnapshotInfo) -> Vec<u8> {
     let dir = if s.path == b"/" { &[][..] } else { &s.path };
     [dir, b"/.snapshot/", &s.name].concat()
 }
 
 fn info_json(s: &SnapshotInfo, ms: Option<u64>) -> serde_json::Value {
     with_seconds(
-        json!({"number": s.number, "dir": printable(&s.path), "name": printable(&s.name), "seen_as": printable(&seen_as(s)),
+        json!({"number": s.number, "dir": printable(&s.path), "name": printable(&s.name), "seen_as": printable(&snapshot_path(s)),
            "taken_ns": s.taken_ns, "kept_chunks": s.chunks, "kept_bytes": s.bytes, "ms": ms}),
     )
 }

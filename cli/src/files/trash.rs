@@ -1,6 +1,6 @@
 //! The list of the trash, for `cairn undelete`.
 
-use crate::support::output::{format_bytes, local_time, not_text, print, printable, with_seconds};
+use crate::support::output::{bytes_unless_utf8, format_bytes, local_time, print, printable, with_seconds};
 use crate::support::paths::resolve;
 use client::{Client, TrashEntry};
 use common::wire::path::inode_path;
@@ -10,9 +10,9 @@ use std::ffi::OsStr;
 use std::io::IsTerminal;
 
 /// On a terminal, only this many of the most recently deleted entries are listed.
-const LINES: usize = 20;
+const TERMINAL_LINES_MAX: usize = 20;
 /// Maximum number of concurrent requests.
-const AT_A_TIME: usize = 16;
+const CONCURRENT_REQUESTS: usize = 16;
 
 /// Prints what was deleted at or below a path. Each size costs a request.
 pub async fn list(
@@ -31,15 +31,15 @@ pub async fn list(
     }
     // Truncate the list only on a terminal, not for pipes or JSON.
     let is_read_by_user = !json && std::io::stdout().is_terminal();
-    let older = if is_read_by_user { all.len().saturating_sub(LINES) } else { 0 };
+    let older = if is_read_by_user { all.len().saturating_sub(TERMINAL_LINES_MAX) } else { 0 };
     let sized = async |entry: TrashEntry| {
         let usage = if with_sizes { client.usage(&inode_path(entry.file)).await.ok() } else { None };
         (entry, usage.map(|usage| usage.bytes))
     };
-    let mut entries = futures::stream::iter(all).skip(older).map(sized).buffered(AT_A_TIME);
+    let mut entries = futures::stream::iter(all).skip(older).map(sized).buffered(CONCURRENT_REQUESTS);
     while let Some((TrashEntry { file, path, deleted_ns, .. }, bytes)) = entries.next().await {
         if json {
-            let mut all = json!({"path": String::from_utf8_lossy(&path), "path_bytes": not_text(&path), "id": file.0,
+            let mut all = json!({"path": String::from_utf8_lossy(&path), "path_bytes": bytes_unless_utf8(&path), "id": file.0,
                 "deleted_ns": deleted_ns});
             if with_sizes {
                 all["bytes"] = json!(bytes);

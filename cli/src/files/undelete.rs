@@ -12,45 +12,45 @@ use std::os::unix::ffi::OsStrExt;
 
 /// `rm -rf` on a mount deletes entry by entry, and the directory last. Entries belong to the same deletion if
 /// the pauses between them are not longer than this.
-const PAUSE_NS: u64 = 10_000_000_000;
+const GAP_NS_MAX: u64 = 10_000_000_000;
 /// Maximum number of concurrent requests.
-const AT_A_TIME: usize = 16;
+const CONCURRENT_REQUESTS: usize = 16;
 /// Maximum number of entries that a message names.
-const NAMED_MAX: usize = 5;
+const LISTED_PATHS_MAX: usize = 5;
 
-/// The start of the run of deletions that ends at `last` and has no gap longer than `PAUSE_NS`.
-fn began(mut times: Vec<u64>, last: u64) -> u64 {
+/// The start of the run of deletions that ends at `last` and has no gap longer than `GAP_NS_MAX`.
+fn deletion_start(mut times: Vec<u64>, last: u64) -> u64 {
     times.retain(|time| *time <= last);
     times.sort_unstable();
-    times.into_iter().rev().fold(last, |began, time| if began - time <= PAUSE_NS { time } else { began })
+    times.into_iter().rev().fold(last, |began, time| if began - time <= GAP_NS_MAX { time } else { began })
 }
 
 /// Selects the trash entries of a directory, and maps them to their restored paths. Times come from the
 /// masters' log, in which a directory is always deleted after its contents.
-struct Contents<'a> {
+struct DeletedContents<'a> {
     from: &'a [u8],
     to: &'a [u8],
     /// When the directory was deleted, or the last of its entries.
     deleted: u64,
     /// When an earlier directory with the same path was deleted. Entries deleted up to then are ignored.
-    after: u64,
+    after_ns: u64,
     /// Whether the directory itself was restored, with the entries that it had when it was deleted.
-    is_whole: bool,
+    is_dir_restored: bool,
 }
 
-impl Contents<'_> {
+impl DeletedContents<'_> {
     /// Where an entry is restored. `None` if it was not in the directory.
     fn target(&self, entry: &TrashEntry) -> Option<Vec<u8>> {
         let trimmed = |dir| <[u8]>::strip_suffix(dir, b"/").unwrap_or(dir);
         // Paths of entries begin with the present path of their directory, if it exists.
         let names = [self.to, self.from].into_iter().find_map(|dir| entry.path.strip_prefix(trimmed(dir)));
         let names = names.filter(|names| names.len() > 1 && names[0] == b'/')?;
-        let is_of_it = (self.after + 1..=self.deleted).contains(&entry.log_ns);
+        let is_of_it = (self.after_ns + 1..=self.deleted).contains(&entry.log_ns);
         is_of_it.then(|| [trimmed(self.to), names].concat())
     }
 
     /// The directory's trash entries by target path. Of several entries with the same path, the latest wins.
-    fn of(&self, trash: Vec<TrashEntry>) -> BTreeMap<Vec<u8>, TrashEntry> {
+    fn by_target(&self, trash: Vec<TrashEntry>) -> BTreeMap<Vec<u8>, TrashEntry> {
         trash.into_iter().filter_map(|entry| Some((self.target(&entry)?, entry))).collect()
     }
 }
@@ -66,18 +66,18 @@ fn outermost(entries: &BTreeMap<Vec<u8>, TrashEntry>) -> Vec<(Vec<u8>, TrashEntr
 }
 
 /// Returns the subset of `paths` that does not exist.
-async fn missing(client: &Client, paths: impl IntoIterator<Item = Vec<u8>>) -> Vec<Vec<u8>> {
+async fn missing_paths(client: &Client, paths: impl IntoIterator<Item = Vec<u8>>) -> Vec<Vec<u8>> {
     let look = |path: Vec<u8>| async move {
         let found = client.lookup(&path).await;
         found.is_err_and(|error| error.code() == Some(Code::NotFound)).then_some(path)
     };
-    let found: Vec<_> = futures::stream::iter(paths).map(look).buffered(AT_A_TIME).collect().await;
+    let found: Vec<_> = futures::stream::iter(paths).map(look).buffered(CONCURRENT_REQUESTS).collect().await;
     found.into_iter().flatten().collect()
 }
 
-fn named(paths: &[Vec<u8>]) -> String {
-    let names: Vec<String> = paths.iter().take(NAMED_MAX).map(|path| printable(path)).collect();
-    match paths.len().saturating_sub(NAMED_MAX) {
+fn format_paths(paths: &[Vec<u8>]) -> String {
+    let names: Vec<String> = paths.iter().take(LISTED_PATHS_MAX).map(|path| printable(path)).collect();
+    match paths.len().saturating_sub(LISTED_PATHS_MAX) {
         0 => names.join(", "),
         more => format!("{} and {more} more", names.join(", ")),
     }
@@ -87,10 +87,11 @@ pub async fn run(client: &Client, from: &[u8], to: &[u8], json: bool) -> anyhow:
     let trash = client.trash().await?;
     let mut same = trash.iter().filter(|t| Route::of(&t.path) == Route::of(from)).rev().map(|t| t.log_ns);
     let (whole, before) = (same.next(), same.next());
-    let mut contents = Contents { from, to, deleted: u64::MAX, after: whole.unwrap_or(0), is_whole: false };
+    let mut contents =
+        DeletedContents { from, to, deleted: u64::MAX, after_ns: whole.unwrap_or(0), is_dir_restored: false };
     // `rm -r` on a mount empties a directory with snapshots, but cannot delete it.
-    let later = contents.of(trash.clone());
-    let gone = missing(client, later.keys().cloned()).await;
+    let later = contents.by_target(trash.clone());
+    let gone = missing_paths(client, later.keys().cloned()).await;
     if let Some(last) = gone.iter().map(|path| later[path].log_ns).max() {
         contents.deleted = last;
     } else {
@@ -107,7 +108,8 @@ pub async fn run(client: &Client, from: &[u8], to: &[u8], json: bool) -> anyhow:
         if client.lookup(to).await?.kind != FileKind::Directory {
             return Ok(());
         }
-        contents = Contents { from, to, deleted, after: before.unwrap_or(0), is_whole: true };
+        contents =
+            DeletedContents { from, to, deleted, after_ns: before.unwrap_or(0), is_dir_restored: true };
     }
     let restored = restore(client, &contents).await?;
     if restored.count > 0 && !json {
@@ -115,7 +117,7 @@ pub async fn run(client: &Client, from: &[u8], to: &[u8], json: bool) -> anyhow:
             1 => "1 entry that was".into(),
             count => format!("{count} entries that were"),
         };
-        match contents.is_whole {
+        match contents.is_dir_restored {
             true => println!("also restored {what} deleted with {}", printable(from)),
             false => println!("restored {what} deleted in {}", printable(from)),
         }
@@ -124,14 +126,14 @@ pub async fn run(client: &Client, from: &[u8], to: &[u8], json: bool) -> anyhow:
     anyhow::ensure!(
         failed.is_empty(),
         "still in the trash: {}: {}",
-        named(&failed.iter().map(|(path, _)| path.clone()).collect::<Vec<_>>()),
+        format_paths(&failed.iter().map(|(path, _)| path.clone()).collect::<Vec<_>>()),
         failed[0].1
     );
     anyhow::ensure!(
         earlier.is_empty(),
         "still in the trash, because they were deleted over {} s before the others: {}; `cairn undelete {}` restores the last of them",
-        PAUSE_NS / 1_000_000_000,
-        named(&earlier),
+        GAP_NS_MAX / 1_000_000_000,
+        format_paths(&earlier),
         word(OsStr::from_bytes(to))
     );
     Ok(())
@@ -145,31 +147,32 @@ struct Restored {
     earlier: Vec<Vec<u8>>,
 }
 
-/// Restores the directory's last run of deletions, back to the first gap longer than `PAUSE_NS`.
-async fn restore(client: &Client, contents: &Contents<'_>) -> anyhow::Result<Restored> {
+/// Restores the directory's last run of deletions, back to the first gap longer than `GAP_NS_MAX`.
+async fn restore(client: &Client, contents: &DeletedContents<'_>) -> anyhow::Result<Restored> {
     let (mut since, mut count, mut failed) = (contents.deleted, 0, vec![]);
     let mut tried: BTreeSet<Vec<u8>> = BTreeSet::new();
     // Loop, because older masters report an entry's path only after its directory has been restored.
     loop {
-        let mut entries = contents.of(client.trash().await?);
-        since = began(entries.values().map(|entry| entry.log_ns).collect(), since);
+        let mut entries = contents.by_target(client.trash().await?);
+        since = deletion_start(entries.values().map(|entry| entry.log_ns).collect(), since);
         entries.retain(|path, _| !tried.contains(path));
         let (now, earlier): (BTreeMap<_, _>, BTreeMap<_, _>) =
             entries.into_iter().partition(|(_, entry)| entry.log_ns >= since);
         if now.is_empty() {
-            let earlier = missing(client, outermost(&earlier).into_iter().map(|(path, _)| path)).await;
+            let earlier = missing_paths(client, outermost(&earlier).into_iter().map(|(path, _)| path)).await;
             return Ok(Restored { count, failed, earlier });
         }
         let restore = |(path, entry): (Vec<u8>, TrashEntry)| async move {
             let done = client.undelete(&entry.path, &path).await;
             (path, done)
         };
-        let mut done = futures::stream::iter(outermost(&now)).map(restore).buffer_unordered(AT_A_TIME);
+        let mut done =
+            futures::stream::iter(outermost(&now)).map(restore).buffer_unordered(CONCURRENT_REQUESTS);
         while let Some((path, done)) = done.next().await {
             match done {
                 Ok(()) => count += 1,
                 // The entry is an older version of a file that was restored with the directory.
-                Err(error) if contents.is_whole && error.code() == Some(Code::Exists) => {}
+                Err(error) if contents.is_dir_restored && error.code() == Some(Code::Exists) => {}
                 Err(error) => failed.push((path.clone(), error)),
             }
             tried.insert(path);
@@ -190,14 +193,19 @@ mod tests {
 
     #[test]
     fn a_pause_ends_what_was_deleted_together() {
-        assert_eq!(began(vec![S, 50 * S, 55 * S, 99 * S], 60 * S), 50 * S);
-        assert_eq!(began(vec![], 7), 7);
+        assert_eq!(deletion_start(vec![S, 50 * S, 55 * S, 99 * S], 60 * S), 50 * S);
+        assert_eq!(deletion_start(vec![], 7), 7);
     }
 
     #[test]
     fn only_what_was_in_the_directory_is_restored_in_it() {
-        let contents =
-            Contents { from: b"/d", to: b"/back/", deleted: 60 * S, after: 20 * S, is_whole: true };
+        let contents = DeletedContents {
+            from: b"/d",
+            to: b"/back/",
+            deleted: 60 * S,
+            after_ns: 20 * S,
+            is_dir_restored: true,
+        };
         let target = |path: &str, at| contents.target(&entry(path, at));
         assert_eq!(target("/d/a", 60), Some(b"/back/a".into()));
         assert_eq!(target("/back/sub/a", 21), Some(b"/back/sub/a".into()));
@@ -206,15 +214,17 @@ mod tests {
         {
             assert_eq!(target(path, at), None, "{path}");
         }
-        let root = Contents { from: b"/", to: b"/", deleted: 60 * S, after: 0, is_whole: true };
+        let root =
+            DeletedContents { from: b"/", to: b"/", deleted: 60 * S, after_ns: 0, is_dir_restored: true };
         assert_eq!(root.target(&entry("/a", 1)), Some(b"/a".into()));
     }
 
     #[test]
     fn a_directory_comes_before_what_was_deleted_in_it() {
-        let contents = Contents { from: b"/d", to: b"/d", deleted: 60 * S, after: 0, is_whole: true };
+        let contents =
+            DeletedContents { from: b"/d", to: b"/d", deleted: 60 * S, after_ns: 0, is_dir_restored: true };
         let trash = ["/d/sub/a", "/d/sub/deep/b", "/d/sub", "/d/subs", "/d/other/c"];
-        let entries = contents.of(trash.map(|path| entry(path, 50)).into());
+        let entries = contents.by_target(trash.map(|path| entry(path, 50)).into());
         let first: Vec<_> = outermost(&entries).into_iter().map(|(path, _)| path).collect();
         assert_eq!(first, [&b"/d/other/c"[..], b"/d/sub", b"/d/subs"]);
     }

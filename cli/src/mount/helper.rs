@@ -14,7 +14,7 @@ use std::process::{Command, Stdio};
 const NAME: &str = "mount.cairn";
 const UMOUNT_NAME: &str = "umount.fuse.cairn";
 /// The exit status of mount(8) if the call was correct, but the file system could not be mounted.
-const NOT_MOUNTED: i32 = 32;
+const EXIT_MOUNT_FAILED: i32 = 32;
 
 /// If the process was called by a helper's name, mounts or unmounts, and exits with a status as defined by mount(8).
 pub fn run_if_called() -> anyhow::Result<()> {
@@ -35,7 +35,7 @@ pub fn run_if_called() -> anyhow::Result<()> {
         }
         None => true,
     };
-    std::process::exit(if is_mounted { 0 } else { NOT_MOUNTED })
+    std::process::exit(if is_mounted { 0 } else { EXIT_MOUNT_FAILED })
 }
 
 /// For the type `fuse.cairn`, which /proc/mounts shows, mount.fuse3(8) runs `cairn SPEC DIR -o OPTIONS`. No command has a colon
@@ -60,7 +60,7 @@ fn umount(words: Vec<OsString>) -> anyhow::Result<Infallible> {
         eprintln!("{UMOUNT_NAME}: the last changes may be lost: {error}");
     }
     let status = Command::new("umount").arg("-i").args(words).status().context("run umount")?;
-    std::process::exit(status.code().unwrap_or(NOT_MOUNTED))
+    std::process::exit(status.code().unwrap_or(EXIT_MOUNT_FAILED))
 }
 
 /// Translates the helper's arguments `SPEC DIR [-sfnv] [-N namespace] [-o options] [-t type]` into those of

@@ -8,14 +8,14 @@ use std::time::Duration;
 
 /// Options without effect. They are for mount(8) and systemd, control access times, which Cairn does not record, or ask
 /// for what a mount does anyway.
-const WITHOUT_EFFECT: &str = "defaults auto noauto user nouser users nousers owner noowner group nogroup nofail _netdev \
+const IGNORED_OPTIONS: &str = "defaults auto noauto user nouser users nousers owner noowner group nogroup nofail _netdev \
     _rnetdev silent loud comment helper uhelper \
     relatime norelatime strictatime nostrictatime diratime nodiratime lazytime nolazytime \
     acl posixacl user_xattr default_permissions iversion noiversion nomand symfollow seclabel user_id group_id \
     big_writes use_ino nonempty fg soft intr";
 
 /// Options of other file systems that Cairn cannot support, and why.
-const IMPOSSIBLE: [(&str, &str); 6] = [
+const UNSUPPORTED_OPTIONS: [(&str, &str); 6] = [
     ("noacl nouser_xattr", "a mount always has access control lists and extended attributes"),
     ("hard timeo retrans", "`wait=SECONDS` sets how long calls wait for servers"),
     ("bg", "with `nofail,x-systemd.automount` the machine does not wait for the mount"),
@@ -25,11 +25,11 @@ const IMPOSSIBLE: [(&str, &str); 6] = [
 ];
 
 /// Labels of SELinux, which the kernel applies.
-const LABELS: &str = "context fscontext defcontext rootcontext";
+const SELINUX_OPTIONS: &str = "context fscontext defcontext rootcontext";
 
 /// Parses one option of `cairn mount`.
 #[derive(Parser)]
-struct Line {
+struct OptionParser {
     #[command(flatten)]
     mount: Mount,
 }
@@ -44,13 +44,13 @@ pub fn apply(args: &mut Mount) -> anyhow::Result<(Options, Duration)> {
     for word in words {
         let name = word.split_once('=').map_or(word, |(name, _)| name);
         let is_in = |names: &str| names.split_whitespace().any(|known| known == name);
-        if let Some((_, why)) = IMPOSSIBLE.iter().find(|(names, _)| is_in(names)) {
+        if let Some((_, why)) = UNSUPPORTED_OPTIONS.iter().find(|(names, _)| is_in(names)) {
             ensure!(is_sloppy, "-o {word}: not supported; {why}");
-        } else if mount::mount_option(word).is_some() || is_in(LABELS) {
+        } else if mount::mount_option(word).is_some() || is_in(SELINUX_OPTIONS) {
             // As with mount(8), the last of two opposite options (`ro`, `rw`) wins.
-            flags.retain(|earlier| subject(earlier) != subject(word));
+            flags.retain(|earlier| base_name(earlier) != base_name(word));
             flags.push(word);
-        } else if !(word.is_empty() || is_in(WITHOUT_EFFECT) || name.to_lowercase().starts_with("x-")) {
+        } else if !(word.is_empty() || is_in(IGNORED_OPTIONS) || name.to_lowercase().starts_with("x-")) {
             let is_known = set_argument(args, name, word)?;
             ensure!(
                 is_known || is_sloppy,
@@ -92,7 +92,7 @@ pub fn split(list: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Maps a mount flag and its opposite to the same name: `nosuid` to `suid`, `rw` to `ro`.
-pub fn subject(flag: &str) -> &str {
+pub fn base_name(flag: &str) -> &str {
     match flag {
         "rw" => "ro",
         "async" => "sync",
@@ -119,7 +119,7 @@ fn set_argument(args: &mut Mount, name: &str, word: &str) -> anyhow::Result<bool
         _ => return Ok(false),
     };
     let argument = format!("--{long}{}", word[name.len()..].replace('"', ""));
-    match Line::try_parse_from(["mount", ".", &argument]) {
+    match OptionParser::try_parse_from(["mount", ".", &argument]) {
         Ok(line) => take(args, line.mount),
         Err(error) => {
             let text = error.to_string();
@@ -136,14 +136,14 @@ mod tests {
     use clap::CommandFactory;
 
     fn parsed(list: &str) -> anyhow::Result<(Mount, Options, Duration)> {
-        let mut args = Line::try_parse_from(["mount", "-o", list, "/mnt"]).unwrap().mount;
+        let mut args = OptionParser::try_parse_from(["mount", "-o", list, "/mnt"]).unwrap().mount;
         let (options, wait) = apply(&mut args)?;
         Ok((args, options, wait))
     }
 
     #[test]
     fn options_of_mount_and_systemd_are_accepted() {
-        let (_, options, wait) = parsed(&WITHOUT_EFFECT.replace(' ', ",")).unwrap();
+        let (_, options, wait) = parsed(&IGNORED_OPTIONS.replace(' ', ",")).unwrap();
         assert_eq!((options.mount.len(), wait), (0, Duration::from_secs(600)));
         let list =
             "ro,x-systemd.automount,X-a=\"b,c\",comment=disk,user=ann,wait=7,allow_other,acl,user_xattr";
@@ -158,7 +158,7 @@ mod tests {
 
     #[test]
     fn each_option_of_the_command_can_stand_in_fstab() {
-        let command = Line::command();
+        let command = OptionParser::command();
         let shown = command.get_arguments().filter(|argument| !argument.is_hide_set());
         // `--detach` and `--restart` control the command, not the mount.
         let is_option = |long: &str| !["detach", "restart"].contains(&long);

@@ -14,7 +14,7 @@ const REMOUNT: &str = "remount";
 /// Options that `settings` leaves out. As flags, they conflict with `--restart`.
 const NOT_COMPARED: [&str; 2] = ["log", "root"];
 
-pub fn is_wanted(args: &Mount) -> bool {
+pub fn is_requested(args: &Mount) -> bool {
     args.restart || args.options.iter().any(|list| options::split(list).any(|word| word == REMOUNT))
 }
 
@@ -28,12 +28,12 @@ pub fn run(mut args: Mount) -> anyhow::Result<()> {
     for list in &mut args.options {
         *list = options::split(list).filter(|word| *word != REMOUNT).collect::<Vec<_>>().join(",");
     }
-    let (named, wanted) = (named_options(&args), settings(args)?);
+    let (named, wanted) = (explicit_options(&args), settings(args)?);
     if is_remount || !named.is_empty() {
         let present = settings(parse(keeper.command_line().with_context(about)?)?)?;
         // A remount lists all options. With `--restart`, compare only the options that the user gave.
         let changed = wanted.symmetric_difference(&present).map(|setting| name_of(setting));
-        let changed = changed.filter(|name| is_remount || named.contains(options::subject(name)));
+        let changed = changed.filter(|name| is_remount || named.contains(options::base_name(name)));
         let unknown = NOT_COMPARED.into_iter().filter(|name| !is_remount && named.contains(*name));
         let changed: Vec<&str> = changed.chain(unknown).collect::<BTreeSet<_>>().into_iter().collect();
         ensure!(
@@ -62,7 +62,7 @@ fn name_of(word: &str) -> &str {
 }
 
 /// The base names of the options that the user gave explicitly, even if set to their defaults.
-fn named_options(args: &Mount) -> BTreeSet<String> {
+fn explicit_options(args: &Mount) -> BTreeSet<String> {
     let mut names: Vec<String> =
         args.options.iter().flat_map(|list| options::split(list)).map(|word| name_of(word).into()).collect();
     // Parsing may fail under mount(8), which uses another syntax and passes all options with `-o`.
@@ -76,7 +76,7 @@ fn named_options(args: &Mount) -> BTreeSet<String> {
     let subject = |name: String| match &*name.replace('-', "_") {
         "read_only" => "ro".into(),
         label if label.ends_with("context") => "custom".into(),
-        name => options::subject(name).into(),
+        name => options::base_name(name).into(),
     };
     names.into_iter().filter(|name| !name.is_empty()).map(subject).collect()
 }

@@ -17,7 +17,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 
 /// Masters that do not answer a mount within this time count as unreachable.
-const READY_WITHIN: Duration = Duration::from_secs(2);
+const READINESS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Retries for binding the metrics port, which the previous worker may hold until it has exited.
 const LISTEN_ATTEMPTS: u32 = 100;
 const LISTEN_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -50,7 +50,7 @@ async fn serve(worker: &Worker, mut args: Mount, cluster: &Option<String>) -> an
     let (config, point) = match &mounted {
         // A replacement worker does not resolve cluster and mount point again, since the arguments may be
         // relative paths.
-        Some(config) => (Config { owner: find_cluster::owner()?, ..config.clone() }, PathBuf::new()),
+        Some(config) => (Config { owner: find_cluster::process_owner()?, ..config.clone() }, PathBuf::new()),
         None => {
             if let Some(dir) = find_cluster::running_dir(cluster).filter(|_| args.source.is_none()) {
                 // `cairn down` recognizes the cluster's mounts by their source.
@@ -88,11 +88,11 @@ async fn serve(worker: &Worker, mut args: Mount, cluster: &Option<String>) -> an
     }
     let serving = || {
         if args.in_background
-            && let Err(error) = background::leave_starter()
+            && let Err(error) = background::detach_from_session()
         {
             tracing::warn!(%error, "the mount still belongs to the session in which it was started");
         }
-        metrics.into_iter().for_each(|(addr, routes)| drop(tokio::spawn(listen_again(addr, routes))));
+        metrics.into_iter().for_each(|(addr, routes)| drop(tokio::spawn(listen_with_retries(addr, routes))));
     };
     let served = worker.serve(client.clone(), &point, options, Box::new(serving)).await;
     client.close().await;
@@ -102,7 +102,7 @@ async fn serve(worker: &Worker, mut args: Mount, cluster: &Option<String>) -> an
     }
 }
 
-async fn listen_again(addr: SocketAddr, routes: Routes) {
+async fn listen_with_retries(addr: SocketAddr, routes: Routes) {
     for left in (0..LISTEN_ATTEMPTS).rev() {
         match http::start(addr, routes.clone()) {
             Ok(_) => return,
@@ -117,7 +117,7 @@ fn routes(client: Client, requests: Arc<Requests>, runtime: Handle) -> Routes {
     Arc::new(move |request| {
         let is_ready = || {
             // Unlike `status`, this needs a leader with a majority.
-            let asked = async { tokio::time::timeout(READY_WITHIN, client.stores()).await };
+            let asked = async { tokio::time::timeout(READINESS_TIMEOUT, client.stores()).await };
             match runtime.block_on(asked) {
                 Ok(Ok(_)) => Ok(()),
                 Ok(Err(error)) => Err(format!("the masters do not answer: {error}")),

@@ -2,7 +2,7 @@
 
 use crate::args::{Chunkserver, Master};
 use crate::servers::join;
-use crate::support::log::{Bound, Log};
+use crate::support::log::{Log, Rotation};
 use crate::support::output::{eprint_line, print, printable};
 use anyhow::{Context, bail, ensure};
 use chunkserver::parent;
@@ -16,11 +16,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The log level of servers, unless `CAIRN_LOG` sets another.
-pub const SERVER_LOG: &str = "info,openraft=error";
+pub const SERVER_LOG_FILTER: &str = "info,openraft=error";
 
-fn begin() -> std::io::Result<Log> {
-    let log = Log::start(SERVER_LOG, Bound::None)?;
-    log.ends_with_a_panic();
+fn start_log() -> std::io::Result<Log> {
+    let log = Log::start(SERVER_LOG_FILTER, Rotation::None)?;
+    log.abort_on_panic();
     Ok(log)
 }
 
@@ -33,7 +33,7 @@ pub fn master(args: Master, json: bool) -> anyhow::Result<()> {
     let mistakes = config.mistakes();
     if server.print_config {
         print!("{}", toml::to_string(&config)?);
-        tell_of_mistakes(&mistakes);
+        print_mistakes(&mistakes);
         return Ok(());
     }
     // The files of a master contain names and attributes of all files, so only its own user may read them.
@@ -43,15 +43,15 @@ pub fn master(args: Master, json: bool) -> anyhow::Result<()> {
         if !init {
             match join::continue_without_token()? {}
         }
-        tell_of_join("master", &server.config, std::slice::from_ref(&config.dir));
+        print_joined("master", &server.config, std::slice::from_ref(&config.dir));
         return Ok(());
     }
     if init {
         // Reject unusable addresses now, before they are stored in the new Raft membership.
         let impossible = config.impossible_addresses();
         ensure!(impossible.is_empty(), "{}: {}", server.config.display(), impossible.join("; "));
-        tell_of_mistakes(&mistakes);
-        return if config.is_without_identity() { found(config) } else { master::init(&config) };
+        print_mistakes(&mistakes);
+        return if config.is_without_identity() { create_cluster(config) } else { master::init(&config) };
     }
     if config.is_without_identity() && recover.is_some() {
         bail!("--recover: write into the configuration the `cluster`, and an `id` that no master had");
@@ -75,13 +75,13 @@ pub fn master(args: Master, json: bool) -> anyhow::Result<()> {
         let accepted = AcceptedLoss { stores, changes: accept_outdated };
         return recover_master(&config, &from, &source, &accepted, json);
     }
-    let _log = begin()?;
+    let _log = start_log()?;
     log_mistakes(&server.config, &mistakes);
     master::run(config)
 }
 
 /// Prints the next steps after `--init --join`.
-fn tell_of_join(role: &str, config: &Path, dirs: &[PathBuf]) {
+fn print_joined(role: &str, config: &Path, dirs: &[PathBuf]) {
     println!(
         "this {role} has joined the cluster; start it now: cairn {role} --config {}",
         ops::shell::word(config)
@@ -98,7 +98,7 @@ fn tell_of_join(role: &str, config: &Path, dirs: &[PathBuf]) {
 }
 
 /// Prints warnings about a configuration, for commands that start no server and so have no log.
-fn tell_of_mistakes(mistakes: &[String]) {
+fn print_mistakes(mistakes: &[String]) {
     mistakes.iter().for_each(|mistake| eprint_line(format_args!("warning: {mistake}")));
 }
 
@@ -109,7 +109,7 @@ fn log_mistakes(config: &Path, mistakes: &[String]) {
 }
 
 /// Creates the first master of a new cluster with certificates.
-fn found(mut config: Config) -> anyhow::Result<()> {
+fn create_cluster(mut config: Config) -> anyhow::Result<()> {
     let masters = vec![config.listen.clone()];
     (config.id, config.cluster) = (1, format!("{:016x}", rand::random::<u64>().max(1)));
     let mut founding = Founding::new(config.cluster_id(), masters);
@@ -145,7 +145,7 @@ fn recover_master(
 ) -> anyhow::Result<()> {
     let done = master::recover(config, from, source, accepted, |awaited| match awaited {
         Awaited::Stores(missing) => {
-            let missing = crate::admin::replicas::names(missing);
+            let missing = crate::admin::replicas::format_stores(missing);
             eprintln!("waiting for the chunk lists of {missing}; --accept-loss continues without a store");
         }
         Awaited::Nothing(store, refusal) => eprintln!(
@@ -183,19 +183,19 @@ fn recover_master(
     if !done.uploads.is_empty() {
         let both = |upload: &FoundUpload| [&upload.object[..], b" has its parts in ", &upload.parts].concat();
         let uploads: Vec<_> = done.uploads.iter().map(both).collect();
-        println!("{}", list("multipart uploads, which may have been completed since", &uploads));
+        println!("{}", format_files("multipart uploads, which may have been completed since", &uploads));
     }
     if done.left > 0 {
         println!("chunks of unknown files that could not be put there: {}", done.left);
     }
-    println!("{}", list("files with a missing chunk (deleted since, or lost)", &done.missing));
+    println!("{}", format_files("files with a missing chunk (deleted since, or lost)", &done.missing));
     if !done.truncated.is_empty() {
         let what = "files that were truncated since (what is gone is left out, or reads as zeros)";
-        println!("{}", list(what, &done.truncated));
+        println!("{}", format_files(what, &done.truncated));
     }
     if !done.outdated.is_empty() {
-        println!("{}", list(about_outdated(accepted), &done.outdated));
-        println!("{}", to_do(config, accepted));
+        println!("{}", format_files(outdated_heading(accepted), &done.outdated));
+        println!("{}", outdated_advice(config, accepted));
     }
     if done.uncertain > 0 {
         println!(
@@ -205,12 +205,12 @@ fn recover_master(
     }
     if !done.maybe_longer.is_empty() && done.found > 0 {
         let what = format!("files that may have grown (the rest is in {FOUND})");
-        println!("{}", list(&what, &done.maybe_longer));
+        println!("{}", format_files(&what, &done.maybe_longer));
     }
     Ok(())
 }
 
-fn about_outdated(accepted: &AcceptedLoss) -> &'static str {
+fn outdated_heading(accepted: &AcceptedLoss) -> &'static str {
     match accepted.changes {
         true => "files with old contents, because only outdated copies of a chunk are left",
         false => "files that cannot be read, because only outdated copies of a chunk are left",
@@ -218,7 +218,7 @@ fn about_outdated(accepted: &AcceptedLoss) -> &'static str {
 }
 
 /// What the administrator can do about outdated copies.
-fn to_do(config: &Config, accepted: &AcceptedLoss) -> String {
+fn outdated_advice(config: &Config, accepted: &AcceptedLoss) -> String {
     match accepted.changes {
         true => "Compare them with a backup of the files, and delete those that are of no use.".into(),
         false => format!(
@@ -245,14 +245,14 @@ fn recovered_json(config: &Config, done: &Recovered, accepted: &AcceptedLoss) ->
         "truncated": paths(&done.truncated),
         "outdated": paths(&done.outdated),
         "outdated_used": accepted.changes,
-        "to_do": (!done.outdated.is_empty()).then(|| to_do(config, accepted)),
+        "to_do": (!done.outdated.is_empty()).then(|| outdated_advice(config, accepted)),
         "uncertain": done.uncertain,
         "maybe_longer": paths(&done.maybe_longer),
     })
 }
 
 /// Formats a heading with the number of files, followed by one line per file.
-fn list(what: &str, files: &[Vec<u8>]) -> String {
+fn format_files(what: &str, files: &[Vec<u8>]) -> String {
     let lines = files.iter().map(|path| format!("\n  {}", printable(path)));
     format!("{what}: {}{}", files.len(), lines.collect::<String>())
 }
@@ -267,7 +267,7 @@ pub fn chunkserver(Chunkserver { server, init }: Chunkserver) -> anyhow::Result<
     }
     if server.print_config {
         print!("{}", toml::to_string(&config)?);
-        tell_of_mistakes(&config.mistakes());
+        print_mistakes(&config.mistakes());
         return Ok(());
     }
     if let Some(token) = &server.join {
@@ -275,11 +275,11 @@ pub fn chunkserver(Chunkserver { server, init }: Chunkserver) -> anyhow::Result<
         if !init {
             match join::continue_without_token()? {}
         }
-        tell_of_join("chunkserver", &server.config, &config.data);
+        print_joined("chunkserver", &server.config, &config.data);
         return Ok(());
     }
     if server.worker {
-        let _log = begin()?;
+        let _log = start_log()?;
         log_mistakes(&server.config, &config.mistakes());
         return chunkserver::run(config);
     }
@@ -296,7 +296,7 @@ mod tests {
     #[test]
     fn listed_names_cannot_control_the_terminal() {
         let files = [b"/a".to_vec(), b"/\x1b[2J\n".to_vec()];
-        assert_eq!(super::list("lost", &files), "lost: 2\n  /a\n  /\\x1b[2J\\n");
-        assert_eq!(super::list("lost", &[]), "lost: 0");
+        assert_eq!(super::format_files("lost", &files), "lost: 2\n  /a\n  /\\x1b[2J\\n");
+        assert_eq!(super::format_files("lost", &[]), "lost: 0");
     }
 }

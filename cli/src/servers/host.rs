@@ -1,6 +1,6 @@
 //! Reads the configurations and credentials of the servers in a directory of `cairn up`.
 
-use crate::support::find_cluster::accepts;
+use crate::support::find_cluster::is_listening;
 use client::{Client, ClientFile, Config};
 use common::StoreId;
 use ops::cluster::{CLIENT_FILE, names};
@@ -40,14 +40,15 @@ pub fn chunkserver_credential(dir: &Path) -> Option<ClientFile> {
 
 /// Returns advice if the cluster lists a master on this host that is not running, other than `own`. Queries
 /// the masters with a chunkserver's `credential`, since every host has one.
-pub async fn lost_master(credential: &ClientFile, host: IpAddr, own: Option<u64>) -> Option<String> {
+pub async fn lost_master_advice(credential: &ClientFile, host: IpAddr, own: Option<u64>) -> Option<String> {
     let config = Config::of_file(credential).ok()?;
     let masters = chunkserver::credential::masters(config.cluster?, config.credentials, config.masters);
     let answers = masters.statuses(&credential.masters).await;
     let status = common::no_leader::latest(&answers)?;
     let is_here =
         |addr: &str| !host.is_loopback() && addr.parse::<SocketAddr>().is_ok_and(|at| at.ip() == host);
-    let is_lost = |(id, addr, _): &&(u64, String, bool)| own != Some(*id) && is_here(addr) && !accepts(addr);
+    let is_lost =
+        |(id, addr, _): &&(u64, String, bool)| own != Some(*id) && is_here(addr) && !is_listening(addr);
     let (id, addr, _) = status.masters.iter().find(is_lost)?;
     Some(format!(
         "the cluster still lists master {id} at {addr}, but this host lacks its directory, and gets no other master in \

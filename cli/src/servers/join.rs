@@ -31,12 +31,12 @@ pub fn host(args: &Up, given: &str) -> anyhow::Result<Infallible> {
         check_cluster(&args.dir, &own.cluster, given)?;
         if !own.authority.is_empty() {
             let mut token = None;
-            chunkservers_again(&args.dir, given, &mut token)?;
+            rejoin_chunkservers(&args.dir, given, &mut token)?;
             // Only a host with a master has got the certificate of an administrator.
             let has_master = ops::cluster::names(&args.dir)?.iter().any(|name| name.starts_with('m'));
             if own.certificate.is_some()
                 && !has_master
-                && let Err(error) = master_again(args, given, token)
+                && let Err(error) = rejoin_master(args, given, token)
             {
                 eprint_line(format_args!(
                     "cairn: this host has no master any more, and gets none: {error:#}"
@@ -45,7 +45,7 @@ pub fn host(args: &Up, given: &str) -> anyhow::Result<Infallible> {
         }
         return continue_without_token();
     }
-    let token = read(given)?;
+    let token = read_token(given)?;
     let bind = args.bind.or_else(|| own_address(&token.addr));
     let spec = spec::of_joining_host(
         args,
@@ -55,7 +55,7 @@ pub fn host(args: &Up, given: &str) -> anyhow::Result<Infallible> {
     spec.ports.check(spec.bind)?;
     let joining = Joining::begin(&args.dir, token.cluster)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    match runtime.block_on(admit(&token, &joining)) {
+    match runtime.block_on(request_certificates(&token, &joining)) {
         Ok(admitted) => {
             let own = admitted.master.as_ref().map(|(id, _)| *id);
             runtime.block_on(refuse_lost_master(&admitted.chunkserver.1, spec.bind, own))?;
@@ -75,23 +75,23 @@ pub fn host(args: &Up, given: &str) -> anyhow::Result<Infallible> {
 /// Refuses a host whose former master is still in the group, as after a reinstallation. It would seem to have joined, but
 /// the cluster would lack a master. The certificates that it has got stay, for the next attempt.
 async fn refuse_lost_master(credential: &ClientFile, host: IpAddr, own: Option<u64>) -> anyhow::Result<()> {
-    host::lost_master(credential, host, own).await.map_or(Ok(()), |advice| Err(anyhow!(advice)))
+    host::lost_master_advice(credential, host, own).await.map_or(Ok(()), |advice| Err(anyhow!(advice)))
 }
 
 /// Gives the chunkservers of this host new credentials if theirs are refused, because they were removed or have missed a
 /// rotation, or if the files were deleted or lost.
-fn chunkservers_again(dir: &Path, given: &str, token: &mut Option<Token>) -> anyhow::Result<()> {
+fn rejoin_chunkservers(dir: &Path, given: &str, token: &mut Option<Token>) -> anyhow::Result<()> {
     for name in ops::cluster::names(dir)?.iter().filter(|name| name.starts_with("cs")) {
         let path = dir.join(name).join("config.toml");
         let config = chunkserver::config::Config::read(&path).map_err(anyhow::Error::msg)?;
-        let former = member(&config, given)?;
+        let former = current_membership(&config, given)?;
         if let Some((_, Standing::Accepted | Standing::Unknown)) = former {
             continue;
         }
         // Cache the token, because standard input can be read only once.
         let token = match token {
             Some(token) => token,
-            None => token.insert(read(given)?),
+            None => token.insert(read_token(given)?),
         };
         let former = former.map(|(who, _)| who);
         let Err(error) = join_chunkserver(&config, token, former) else { continue };
@@ -116,8 +116,8 @@ fn chunkservers_again(dir: &Path, given: &str, token: &mut Option<Token>) -> any
 }
 
 /// Gives this host a master in place of one that was removed, and whose directory was deleted.
-fn master_again(args: &Up, given: &str, token: Option<Token>) -> anyhow::Result<()> {
-    let token = token.map_or_else(|| read(given), Ok)?;
+fn rejoin_master(args: &Up, given: &str, token: Option<Token>) -> anyhow::Result<()> {
+    let token = token.map_or_else(|| read_token(given), Ok)?;
     let bind = args.bind.or_else(|| Some(host::chunkserver_config(&args.dir)?.bind));
     let spec = spec::of_joining_host(args, bind.context("--bind: name the address of this machine")?)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -146,7 +146,7 @@ fn check_cluster(dir: &Path, cluster: &str, given: &str) -> anyhow::Result<()> {
 }
 
 /// The token on the command line, or with `-` on standard input.
-fn read(given: &str) -> anyhow::Result<Token> {
+fn read_token(given: &str) -> anyhow::Result<Token> {
     let mut line = String::new();
     let text = match given {
         "-" => {
@@ -176,18 +176,18 @@ pub fn master(config: &master::config::Config, given: &str) -> anyhow::Result<()
         check_cluster(&config.dir, &own.cluster, given)?;
         check_master(config, &own)?;
         // An earlier attempt may have been interrupted after the masters had admitted this master.
-        return master::init(&joined(config, &own)?);
+        return master::init(&config_with_identity(config, &own)?);
     }
     if !config.initial.is_empty() {
         bail!("initial: leave it out of the configuration of a master that joins a cluster");
     }
-    let token = read(given)?;
+    let token = read_token(given)?;
     if !config.cluster.is_empty() && config.cluster_id() != token.cluster {
         bail!("cluster: the configuration names {}, but the token is for {}", config.cluster, token.cluster);
     }
     master::prepare(config)?;
     join_as(&token, Role::Master { id: Some(config.id).filter(|id| *id > 0) }, &file)?;
-    master::init(&joined(config, &read_file(&file)?)?)
+    master::init(&config_with_identity(config, &read_file(&file)?)?)
 }
 
 /// Refuses the directory of a master that was removed: it cannot return under its id.
@@ -205,7 +205,10 @@ fn check_master(config: &master::config::Config, own: &ClientFile) -> anyhow::Re
 }
 
 /// The configuration of a master with the id and cluster of its credential.
-fn joined(config: &master::config::Config, own: &ClientFile) -> anyhow::Result<master::config::Config> {
+fn config_with_identity(
+    config: &master::config::Config,
+    own: &ClientFile,
+) -> anyhow::Result<master::config::Config> {
     let who =
         Config::of_file(own).map_err(anyhow::Error::msg)?.credentials.get().and_then(|own| own.principal());
     match who {
@@ -218,7 +221,7 @@ fn joined(config: &master::config::Config, own: &ClientFile) -> anyhow::Result<m
 
 /// Gives a chunkserver its credential, unless the masters accept the one that it has.
 pub fn chunkserver(config: &chunkserver::config::Config, given: &str) -> anyhow::Result<()> {
-    let former = member(config, given)?;
+    let former = current_membership(config, given)?;
     match &former {
         Some((who, Standing::Accepted)) => {
             print_line(format_args!("this chunkserver is a member of the cluster already: {who}"));
@@ -231,12 +234,12 @@ pub fn chunkserver(config: &chunkserver::config::Config, given: &str) -> anyhow:
             ));
             Ok(())
         }
-        _ => join_chunkserver(config, &read(given)?, former.map(|(who, _)| who)),
+        _ => join_chunkserver(config, &read_token(given)?, former.map(|(who, _)| who)),
     }
 }
 
 /// The member whose credential is in the data directories of a chunkserver, and whether the masters accept it.
-fn member(
+fn current_membership(
     config: &chunkserver::config::Config,
     given: &str,
 ) -> anyhow::Result<Option<(Principal, Standing)>> {
@@ -326,7 +329,7 @@ fn join_as(token: &Token, role: Role, file: &Path) -> anyhow::Result<Principal> 
 }
 
 /// Requests the certificates of this host.
-async fn admit(token: &Token, joining: &Joining) -> anyhow::Result<Admitted> {
+async fn request_certificates(token: &Token, joining: &Joining) -> anyhow::Result<Admitted> {
     let (master, chunkserver) = (joining.file("master"), joining.file("chunkserver"));
     let master = match join(token, Role::Master { id: None }, &master).await {
         Ok(Principal::Master(id)) => Some((id, read_file(&master)?)),
@@ -341,7 +344,7 @@ async fn admit(token: &Token, joining: &Joining) -> anyhow::Result<Admitted> {
         other => bail!("the masters have admitted {other} in place of a chunkserver"),
     };
     let client = match &master {
-        Some((id, credential)) => administrator(*id, credential, joining).await?,
+        Some((id, credential)) => create_administrator(*id, credential, joining).await?,
         // A chunkserver's certificate grants no file access, so leave it out of the client file.
         None => ClientFile { certificate: None, key: None, ..chunkserver.1.clone() },
     };
@@ -349,7 +352,7 @@ async fn admit(token: &Token, joining: &Joining) -> anyhow::Result<Admitted> {
 }
 
 /// Creates an administrator's credential for this host, authorized by its master's certificate.
-async fn administrator(id: u64, master: &ClientFile, joining: &Joining) -> anyhow::Result<ClientFile> {
+async fn create_administrator(id: u64, master: &ClientFile, joining: &Joining) -> anyhow::Result<ClientFile> {
     let path = joining.file("administrator.key");
     let key = match std::fs::read(&path) {
         Ok(key) => Secret(key),

@@ -3,7 +3,7 @@
 use crate::admin::s3_keys;
 use crate::args::s3::S3;
 use crate::support::background;
-use crate::support::connect::with_config;
+use crate::support::connect::run_with_client;
 use crate::support::find_cluster;
 use crate::support::output::print_line;
 use anyhow::{anyhow, ensure};
@@ -17,7 +17,7 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::signal::unix::SignalKind;
 
 /// Prefix of the line on standard output that announces that the gateway is ready.
-pub const SERVING: &str = "serving S3 on ";
+pub const READY_PREFIX: &str = "serving S3 on ";
 /// Length of the listen backlog. S3 clients open hundreds of connections at once.
 const BACKLOG: u32 = 4096;
 
@@ -32,11 +32,11 @@ pub fn run(args: S3, cluster: &Option<String>) -> anyhow::Result<()> {
         args.listen
     );
     let config = Config { deadline: MASTERS_LIMIT, ..find_cluster::find(cluster)? };
-    with_config(config, |client| serve(client, args))
+    run_with_client(config, |client| serve(client, args))
 }
 
 async fn serve(client: Client, args: S3) -> anyhow::Result<()> {
-    s3_keys::need_certificates(&client)?;
+    s3_keys::ensure_certificate(&client)?;
     let listener = listen(args.listen).map_err(|error| cannot_listen(args.listen, &error, "--listen"))?;
     let root = args.root.as_deref().map_or_else(|| client.directory().to_vec(), crate::support::paths::path);
     let scheme = if args.cert.is_some() { "https" } else { "http" };
@@ -54,8 +54,8 @@ async fn serve(client: Client, args: S3) -> anyhow::Result<()> {
         http::start(addr, routes(gateway.clone()))?;
     }
     let mut signals = ops::shutdown::service_signal()?;
-    print_line(format_args!("{SERVING}{scheme}://{}", listener.local_addr()?));
-    if let Err(error) = background::tell_systemd() {
+    print_line(format_args!("{READY_PREFIX}{scheme}://{}", listener.local_addr()?));
+    if let Err(error) = background::notify_systemd() {
         tracing::warn!(%error, "cannot tell systemd that the gateway is ready");
     }
     let stop = async move {

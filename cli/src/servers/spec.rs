@@ -7,10 +7,10 @@ use ops::cluster::{Cluster, Ports, Security, Spec};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
-pub const MASTERS: u32 = 3;
+pub const DEFAULT_MASTERS: u32 = 3;
 /// Number of chunkservers of a new cluster, and of the racks over which they are spread.
-const CHUNKSERVERS: u32 = 5;
-const RACKS: u32 = 3;
+const DEFAULT_CHUNKSERVERS: u32 = 5;
+const DEFAULT_RACKS: u32 = 3;
 
 /// Whether a new cluster begins with one master and one chunkserver on this host, and others shall join.
 pub fn is_for_several_hosts(args: &Up) -> bool {
@@ -26,12 +26,12 @@ pub fn spec(args: &Up) -> anyhow::Result<Spec> {
     if existing.is_none() && is_for_several_hosts(args) {
         return spec_with(args, bind, Ports::Fixed, 1, 1, 0);
     }
-    let chunkservers = args.chunkservers.unwrap_or(CHUNKSERVERS);
+    let chunkservers = args.chunkservers.unwrap_or(DEFAULT_CHUNKSERVERS);
     // In a multi-host cluster, each host is a rack, named after its address.
     let is_rack = existing.is_some_and(|config| config.rack == bind.to_string());
-    let racks = if is_rack { 0 } else { RACKS.min(chunkservers) };
+    let racks = if is_rack { 0 } else { DEFAULT_RACKS.min(chunkservers) };
     let ports = if bind.is_loopback() { Ports::Any } else { Ports::Next };
-    spec_with(args, bind, ports, args.masters.unwrap_or(MASTERS), chunkservers, racks)
+    spec_with(args, bind, ports, args.masters.unwrap_or(DEFAULT_MASTERS), chunkservers, racks)
 }
 
 /// The properties of the servers of a host that joins a cluster.
@@ -81,7 +81,7 @@ fn security() -> anyhow::Result<Security> {
 
 /// Refuses a number of masters that differs from the cluster's. Only the existing masters can add or remove
 /// one.
-pub fn refuse_other_masters(cluster: &Cluster, wanted: Option<u32>) -> anyhow::Result<()> {
+pub fn check_master_count(cluster: &Cluster, wanted: Option<u32>) -> anyhow::Result<()> {
     let masters = cluster.names()?.len() - cluster.chunkservers()?.len();
     match wanted {
         Some(wanted) if wanted as usize != masters => bail!(

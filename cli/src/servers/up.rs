@@ -13,34 +13,34 @@ pub use named::local_dir;
 use crate::args::Up;
 use crate::servers::host::is_reachable;
 use crate::servers::join;
-use crate::servers::spec::{is_for_several_hosts, refuse_other_masters, spec};
+use crate::servers::spec::{check_master_count, is_for_several_hosts, spec};
 use crate::support::output::{eprint_line, format_age, print_line};
 use crate::support::{background, find_cluster, log, own_clusters};
 use anyhow::{Context, bail};
 use client::{Client, Config};
-use notices::{invite, status_line, tell_of_dashboard, tell_of_mounts, warn_of_few_replicas};
+use notices::{print_dashboard_url, print_join_hint, status_line, warn_of_few_replicas, warn_of_mounts};
 use ops::cluster::{self, Cluster, Spec};
 use ops::shell::word;
-use s3_gateway::{Gateway, NO_GATEWAY};
-use start::{accept_size, few_replicas, set_up_new_cluster, start};
-use started::{NOT_JOINED, WAITS};
+use s3_gateway::{Gateway, NO_GATEWAY_MESSAGE};
+use start::{accept_size, reduced_replication, set_up_new_cluster, start};
+use started::{NOT_JOINED_MESSAGE, WAITING_MESSAGE};
 use std::io::{IsTerminal, Write};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// Timeout of the request that marks a small cluster as intentional.
-const ACCEPTED_WITHIN: Duration = Duration::from_secs(15);
+const ACCEPT_SIZE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Interval at which the masters' addresses are written to `cluster.toml`.
-const MASTERS_EVERY: Duration = Duration::from_secs(10);
+const RECORD_MASTERS_INTERVAL: Duration = Duration::from_secs(10);
 /// Timeout of status requests to the masters.
-const STATUS_WITHIN: Duration = Duration::from_secs(2);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Message printed if another program uses the dashboard's port.
-const NO_DASHBOARD: &str = "the dashboard waits for its port";
+const NO_DASHBOARD_MESSAGE: &str = "the dashboard waits for its port";
 /// How often a running cluster checks whether its directory was deleted, and whether a log is too large.
-const DELETED_EVERY: Duration = Duration::from_secs(1);
+const DIR_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A file that exists while the cluster is up.
-const READY: &str = "up.ready";
-const LOG: &str = "up.log";
+const READY_FILE: &str = "up.ready";
+const BACKGROUND_LOG: &str = "up.log";
 
 pub fn up(mut args: Up, cluster: Option<&str>) -> anyhow::Result<()> {
     args.dir = named::dir_to_start(&args, cluster)?;
@@ -68,13 +68,13 @@ async fn run(args: &Up, spec: &Spec) -> anyhow::Result<()> {
     let mut signals = ops::shutdown::service_signal()?;
     let mut cluster = Cluster::open(&args.dir, spec, &std::env::current_exe()?)?;
     if args.in_background {
-        background::leave_starter().context("leave the terminal")?;
+        background::detach_from_session().context("leave the terminal")?;
     }
     for line in &cluster.notices {
         eprint_line(format_args!("cairn: {line}"));
     }
     started::check_masters(&cluster)?;
-    refuse_other_masters(&cluster, args.masters)?;
+    check_master_count(&cluster, args.masters)?;
     if let Err(error) = own_clusters::link(&cluster.dir().join(cluster::CLIENT_FILE), &cluster.client_file()?)
     {
         eprint_line(format_args!(
@@ -87,7 +87,7 @@ async fn run(args: &Up, spec: &Spec) -> anyhow::Result<()> {
         cluster.addresses_are_free().await?;
         if let Some((addr, true)) = cluster.dashboard() {
             has_dashboard = false;
-            eprint_line(format_args!("cairn: {NO_DASHBOARD}: {addr} is in use by another program"));
+            eprint_line(format_args!("cairn: {NO_DASHBOARD_MESSAGE}: {addr} is in use by another program"));
         }
         let (client, is_up) = start(&mut cluster, spec, args).await?;
         let few = match &client {
@@ -97,7 +97,7 @@ async fn run(args: &Up, spec: &Spec) -> anyhow::Result<()> {
             _ => None,
         };
         if let Some(client) = client.as_ref().filter(|_| is_up) {
-            match tokio::time::timeout(ACCEPTED_WITHIN, accept_size(&cluster, client, args)).await {
+            match tokio::time::timeout(ACCEPT_SIZE_TIMEOUT, accept_size(&cluster, client, args)).await {
                 Ok(Ok(())) => {}
                 _ => eprint_line(format_args!(
                     "cairn: health warns that this cluster is small, until `cairn admin accept-size` has succeeded"
@@ -123,8 +123,8 @@ async fn run(args: &Up, spec: &Spec) -> anyhow::Result<()> {
     match &client {
         Some(client) => {
             print_line(format_args!("  use it: cairn --cluster {} ls /", word(cluster.dir())));
-            invite(cluster.dir(), client).await;
-            let security = tokio::time::timeout(STATUS_WITHIN, client.security()).await;
+            print_join_hint(cluster.dir(), client).await;
+            let security = tokio::time::timeout(STATUS_TIMEOUT, client.security()).await;
             if let Ok(Ok(security)) = security
                 && let Some(line) = crate::admin::security::advice(security)
             {
@@ -134,16 +134,16 @@ async fn run(args: &Up, spec: &Spec) -> anyhow::Result<()> {
         None => print_line(format_args!("  use it: by a file that `cairn admin client add` has written")),
     }
     if gateway.is_some() {
-        s3_gateway::tell(cluster.dir());
+        s3_gateway::print_usage(cluster.dir());
     }
     if has_dashboard {
-        tell_of_dashboard(cluster.dir());
+        print_dashboard_url(cluster.dir());
     }
     print_line(format_args!("  stop it: Ctrl-C, or cairn down --dir {}", word(cluster.dir())));
     let live = std::io::stdout().is_terminal();
-    let mut masters = tokio::time::interval(MASTERS_EVERY);
+    let mut masters = tokio::time::interval(RECORD_MASTERS_INTERVAL);
     let mut ticks = tokio::time::interval(Duration::from_millis(20));
-    let mut looks = tokio::time::interval(DELETED_EVERY);
+    let mut dir_checks = tokio::time::interval(DIR_CHECK_INTERVAL);
     let (mut shown, mut answered) = (Instant::now(), Instant::now());
     loop {
         tokio::select! {
@@ -153,7 +153,7 @@ async fn run(args: &Up, spec: &Spec) -> anyhow::Result<()> {
                     record_masters(&cluster, client).await;
                 }
             }
-            _ = looks.tick() => {
+            _ = dir_checks.tick() => {
                 if cluster.is_deleted() {
                     // Returning kills the servers, whose data directories are gone.
                     bail!("{} was deleted, so its servers end", cluster.dir().display());
@@ -164,7 +164,7 @@ async fn run(args: &Up, spec: &Spec) -> anyhow::Result<()> {
         }
         while let Some(name) = cluster.exited() {
             print_line(format_args!("{name} has ended; see {}/{name}/log.txt", cluster.dir().display()));
-            report(&cluster, &name);
+            report_exit(&cluster, &name);
         }
         gateway.take_if(Gateway::has_ended);
         if let Some(client) = client.as_ref().filter(|_| live && shown.elapsed() > Duration::from_secs(1)) {
@@ -176,7 +176,7 @@ async fn run(args: &Up, spec: &Spec) -> anyhow::Result<()> {
             let _ = write!(std::io::stdout(), "\r\x1b[K{line}").and_then(|()| std::io::stdout().flush());
         }
     }
-    tell_of_mounts(cluster.dir());
+    warn_of_mounts(cluster.dir());
     print_line(format_args!("\nstopping"));
     // This fails if the user has deleted the directory.
     let _ = record_ready(cluster.dir(), false);
@@ -190,15 +190,15 @@ async fn run(args: &Up, spec: &Spec) -> anyhow::Result<()> {
 fn limit_logs(dir: &Path) {
     let of_servers =
         cluster::names(dir).unwrap_or_default().into_iter().map(|name| format!("{name}/log.txt"));
-    for name in of_servers.chain([LOG.into(), s3_gateway::LOG.into()]) {
-        let _ = log::limit(&dir.join(name));
+    for name in of_servers.chain([BACKGROUND_LOG.into(), s3_gateway::LOG.into()]) {
+        let _ = log::rotate_if_large(&dir.join(name));
     }
 }
 
 /// Writes the present masters into `cluster.toml`, so that commands on this host also work while its own
 /// master is down.
 async fn record_masters(cluster: &Cluster, client: &Client) {
-    let Ok(Ok(status)) = tokio::time::timeout(STATUS_WITHIN, client.status()).await else { return };
+    let Ok(Ok(status)) = tokio::time::timeout(STATUS_TIMEOUT, client.status()).await else { return };
     let masters = status.masters.into_iter().map(|(_, addr, _)| addr).collect();
     if let Err(error) = cluster.record_masters(masters) {
         eprint_line(format_args!("cairn: {error:#}"));
@@ -207,7 +207,7 @@ async fn record_masters(cluster: &Cluster, client: &Client) {
 
 /// Records whether the cluster is up. The file is renamed, which needs no space on a full disk.
 fn record_ready(dir: &Path, is_ready: bool) -> std::io::Result<()> {
-    let (starting, ready) = (dir.join("up.starting"), dir.join(READY));
+    let (starting, ready) = (dir.join("up.starting"), dir.join(READY_FILE));
     let (from, to) = if is_ready { (starting, ready) } else { (ready, starting) };
     match std::fs::rename(from, &to) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound && !to.exists() => std::fs::write(to, ""),
@@ -218,7 +218,7 @@ fn record_ready(dir: &Path, is_ready: bool) -> std::io::Result<()> {
 
 /// Reports a chunkserver's exit to the masters. Its supervisor process usually does that, but was killed,
 /// too.
-fn report(cluster: &Cluster, name: &str) {
+fn report_exit(cluster: &Cluster, name: &str) {
     if !name.starts_with("cs") {
         return;
     }
@@ -244,37 +244,41 @@ fn detach(args: &Up) -> anyhow::Result<()> {
     }
     let is_new = cluster::is_new(&args.dir);
     record_ready(&args.dir, false)?;
-    let ready = args.dir.join(READY);
-    let log_path = args.dir.join(LOG);
+    let ready = args.dir.join(READY_FILE);
+    let log_path = args.dir.join(BACKGROUND_LOG);
     // Limit the log now, so that it is not truncated while the child's startup messages are read from it.
-    let _ = log::limit(&log_path);
+    let _ = log::rotate_if_large(&log_path);
     let log = background::open_log(&log_path)?;
     let began = Instant::now();
     let within = cluster::HEALTHY_WITHIN + Duration::from_secs(10);
-    let said = background::start(log, &log_path, within, || Ok(ready.exists()))?;
-    for line in said.lines().filter(|line| line.starts_with("cairn: ")) {
+    let output = background::start(log, &log_path, within, || Ok(ready.exists()))?;
+    for line in output.lines().filter(|line| line.starts_with("cairn: ")) {
         eprint_line(format_args!("{line}"));
     }
-    if said.contains(NOT_JOINED) {
+    if output.contains(NOT_JOINED_MESSAGE) {
         bail!("its servers keep trying; `cairn down --dir {}` stops them", word(&args.dir));
     }
-    if !said.contains(WAITS) {
+    if !output.contains(WAITING_MESSAGE) {
         println!("cluster is up after {:.1} s in {}", began.elapsed().as_secs_f64(), args.dir.display());
     }
-    if !said.contains(NO_GATEWAY) {
-        s3_gateway::tell(&args.dir);
+    if !output.contains(NO_GATEWAY_MESSAGE) {
+        s3_gateway::print_usage(&args.dir);
     }
-    if !said.contains(NO_DASHBOARD) {
-        tell_of_dashboard(&args.dir);
+    if !output.contains(NO_DASHBOARD_MESSAGE) {
+        print_dashboard_url(&args.dir);
     }
     let others_join = is_for_several_hosts(args);
-    warn_of_few_replicas(few_replicas(&args.dir)?.filter(|_| is_new && !others_join), is_new && others_join);
+    warn_of_few_replicas(
+        reduced_replication(&args.dir)?.filter(|_| is_new && !others_join),
+        is_new && others_join,
+    );
     // Print the join token from this process, so that it stays out of the background process's log.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let file = find_cluster::read_file(&args.dir.join(cluster::CLIENT_FILE))?;
         if file.certificate.is_some() {
-            invite(&args.dir, &Client::new(Config::of_file(&file).map_err(anyhow::Error::msg)?)?).await;
+            print_join_hint(&args.dir, &Client::new(Config::of_file(&file).map_err(anyhow::Error::msg)?)?)
+                .await;
         }
         Ok(())
     })

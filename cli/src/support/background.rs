@@ -18,7 +18,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// Interval between checks whether the background process is ready.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Creates a log for a background process. An earlier log is renamed, since it may explain why that process
 /// exited. Appending would be unsafe: in the world-writable temporary directory, the name may be a link to
@@ -50,18 +50,18 @@ pub fn remove_empty_log() -> io::Result<()> {
 }
 
 /// Detaches this process from the terminal and the directory in which its command was given.
-pub fn leave_starter() -> io::Result<()> {
+pub fn detach_from_session() -> io::Result<()> {
     setsid()?;
     std::env::set_current_dir("/")
 }
 
 /// Tells systemd that a service of `Type=notify` is ready.
-pub fn tell_systemd() -> io::Result<()> {
-    std::env::var_os("NOTIFY_SOCKET").map_or(Ok(()), |name| tell_ready(&name))
+pub fn notify_systemd() -> io::Result<()> {
+    std::env::var_os("NOTIFY_SOCKET").map_or(Ok(()), |name| send_ready(&name))
 }
 
 /// Sends the message of sd_notify(3) to a socket, whose name begins with `@` if it is abstract.
-fn tell_ready(name: &OsStr) -> io::Result<()> {
+fn send_ready(name: &OsStr) -> io::Result<()> {
     let addr = match name.as_bytes().strip_prefix(b"@") {
         Some(name) => SocketAddr::from_abstract_name(name)?,
         None => SocketAddr::from_pathname(name)?,
@@ -70,7 +70,7 @@ fn tell_ready(name: &OsStr) -> io::Result<()> {
 }
 
 /// Runs this command again as a background process, with its output appended to the log. Waits until it is ready
-/// and has called `leave_starter`, and returns its output up to then.
+/// and has called `detach_from_session`, and returns its output up to then.
 ///
 /// # Errors
 /// The process has ended before that (the error contains its output), or was not ready in time and has been
@@ -78,13 +78,13 @@ fn tell_ready(name: &OsStr) -> io::Result<()> {
 pub fn start(
     log: File,
     log_path: &Path,
-    within: Duration,
+    timeout: Duration,
     mut ready: impl FnMut() -> anyhow::Result<bool>,
 ) -> anyhow::Result<String> {
     let before = log.metadata().map_or(0, |log| log.len());
-    let said = || {
-        let said = std::fs::read(log_path).unwrap_or_default();
-        String::from_utf8_lossy(said.get(before as usize..).unwrap_or_default()).into_owned()
+    let output = || {
+        let output = std::fs::read(log_path).unwrap_or_default();
+        String::from_utf8_lossy(output.get(before as usize..).unwrap_or_default()).into_owned()
     };
     chunkserver::parent::pass_no_files_on().context("keep the files of this process")?;
     let role = |word: OsString| if word == "--detach" { "--in-background".into() } else { word };
@@ -100,18 +100,18 @@ pub fn start(
     // created outside a container has no id inside it.
     while !ready()? || test_kill_process_group(pid).is_err() {
         if let Some(status) = child.try_wait()? {
-            match said().trim().trim_start_matches("cairn: ") {
+            match output().trim().trim_start_matches("cairn: ") {
                 "" => bail!("the background process has ended ({status}); see {}", log_path.display()),
-                said => bail!("{said}"),
+                output => bail!("{output}"),
             }
         }
-        if began.elapsed() > within {
+        if began.elapsed() > timeout {
             child.kill().and_then(|()| child.wait()).context("end the background process")?;
-            bail!("it is not ready after {} s; see {}", within.as_secs(), log_path.display());
+            bail!("it is not ready after {} s; see {}", timeout.as_secs(), log_path.display());
         }
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
     }
-    Ok(said())
+    Ok(output())
 }
 
 #[cfg(test)]
@@ -128,7 +128,7 @@ mod tests {
             (path.as_os_str(), UnixDatagram::bind(&path).unwrap()),
             (name.as_ref(), UnixDatagram::bind_addr(&addr).unwrap()),
         ] {
-            tell_ready(name).unwrap();
+            send_ready(name).unwrap();
             let mut told = [0; 20];
             let len = socket.recv(&mut told).unwrap();
             assert_eq!(&told[..len], b"READY=1");

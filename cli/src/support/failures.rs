@@ -32,7 +32,7 @@ impl Failures {
     pub fn ok_or_print<T>(&mut self, done: anyhow::Result<T>) -> anyhow::Result<Option<T>> {
         match done {
             Ok(done) => Ok(Some(done)),
-            Err(error) if concerns_one_file(&error) => {
+            Err(error) if affects_only_one_file(&error) => {
                 self.add(format_args!("{error:#}"));
                 Ok(None)
             }
@@ -47,7 +47,7 @@ impl Failures {
 }
 
 /// Whether other files may succeed after this error.
-fn concerns_one_file(error: &anyhow::Error) -> bool {
+fn affects_only_one_file(error: &anyhow::Error) -> bool {
     if error.is::<AlreadyPrinted>() {
         return false;
     }

@@ -13,7 +13,7 @@ use std::time::Duration;
 /// The cluster's directory if none is named.
 pub const DEFAULT_DIR: &str = "./cairn-data";
 /// A running master on this machine accepts a connection within this time.
-const ACCEPTS_WITHIN: Duration = Duration::from_millis(300);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// How to connect to the chosen cluster. New files belong to the user of this process.
 pub fn find(cluster: &Option<String>) -> anyhow::Result<Config> {
@@ -21,12 +21,12 @@ pub fn find(cluster: &Option<String>) -> anyhow::Result<Config> {
     if let Some(warning) = warning {
         eprint_line(format_args!("{warning}"));
     }
-    Ok(Config { owner: owner()?, ..config })
+    Ok(Config { owner: process_owner()?, ..config })
 }
 
 /// Like `find`, but prints no warning about the credential file's permissions.
 pub fn find_silently(cluster: &Option<String>) -> anyhow::Result<Config> {
-    Ok(Config { owner: owner()?, ..locate(cluster)?.0 })
+    Ok(Config { owner: process_owner()?, ..locate(cluster)?.0 })
 }
 
 /// Reads the file that names a cluster, and may contain a credential.
@@ -35,7 +35,7 @@ pub fn read_file(path: &Path) -> anyhow::Result<client::ClientFile> {
 }
 
 /// The user and group of this process.
-pub fn owner() -> anyhow::Result<Owner> {
+pub fn process_owner() -> anyhow::Result<Owner> {
     let own = std::fs::metadata("/proc/self").context("look at /proc/self")?;
     Ok(Owner { uid: own.uid(), gid: own.gid() })
 }
@@ -45,10 +45,10 @@ fn locate(cluster: &Option<String>) -> anyhow::Result<(Config, Option<String>)> 
     let named = cluster.as_deref().unwrap_or(DEFAULT_DIR);
     let path = Path::new(named);
     if path.is_dir() {
-        return local(path, &path.join("cluster.toml"));
+        return load_config(path, &path.join("cluster.toml"));
     }
     if path.is_file() {
-        return local(path.parent().unwrap_or(Path::new("")), path);
+        return load_config(path.parent().unwrap_or(Path::new("")), path);
     }
     if cluster.is_none() {
         bail!(
@@ -78,7 +78,7 @@ fn name_of_setting() -> &'static str {
 
 /// The configuration of a cluster made by `cairn up`. Fails at once if the cluster is not running, since
 /// nothing else would start it while a command waits.
-fn local(dir: &Path, file: &Path) -> anyhow::Result<(Config, Option<String>)> {
+fn load_config(dir: &Path, file: &Path) -> anyhow::Result<(Config, Option<String>)> {
     if !file.exists() && dir.join("up.lock").exists() {
         bail!(
             "the cluster in {} is not complete; `cairn up --dir {}` completes it",
@@ -89,7 +89,7 @@ fn local(dir: &Path, file: &Path) -> anyhow::Result<(Config, Option<String>)> {
     let path = file;
     let file = read_file(path)?;
     // The servers may also have been started one by one, without `cairn up`.
-    if matches!(cluster::running_pid(dir), Ok(None)) && !file.masters.iter().any(|addr| accepts(addr)) {
+    if matches!(cluster::running_pid(dir), Ok(None)) && !file.masters.iter().any(|addr| is_listening(addr)) {
         bail!(
             "the cluster in {} is not running; `cairn up --detach --dir {}` starts it",
             dir.display(),
@@ -110,16 +110,16 @@ fn warning_of_readable_key(path: &Path, file: &client::ClientFile) -> Option<Str
 }
 
 /// Whether a program on this machine listens at an address.
-pub fn accepts(addr: &str) -> bool {
+pub fn is_listening(addr: &str) -> bool {
     let mut addrs = addr.to_socket_addrs().into_iter().flatten();
-    addrs.any(|addr| TcpStream::connect_timeout(&addr, ACCEPTS_WITHIN).is_ok())
+    addrs.any(|addr| TcpStream::connect_timeout(&addr, CONNECT_TIMEOUT).is_ok())
 }
 
 /// Whether connections to an address fail for certain. A host that does not answer at once may only be far away.
-pub fn refuses(addr: &str) -> bool {
+pub fn refuses_connections(addr: &str) -> bool {
     let mut addrs = addr.to_socket_addrs().into_iter().flatten();
     let is_certain = |error: std::io::Error| error.kind() != std::io::ErrorKind::TimedOut;
-    addrs.all(|addr| TcpStream::connect_timeout(&addr, ACCEPTS_WITHIN).is_err_and(is_certain))
+    addrs.all(|addr| TcpStream::connect_timeout(&addr, CONNECT_TIMEOUT).is_err_and(is_certain))
 }
 
 /// The full path of the local cluster's directory, if that or the credential file in it was named.

@@ -7,9 +7,9 @@
 mod file;
 mod former_names;
 
-pub use file::{Bound, limit};
+pub use file::{Rotation, rotate_if_large};
 
-use former_names::with_present_names;
+use former_names::with_current_names;
 use std::ffi::OsString;
 use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
@@ -22,16 +22,16 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::MakeWriter;
 
 /// Capacity of the queue of log lines. Further lines are discarded and counted.
-const LINES_MAX: usize = 4096;
+const QUEUED_LINES_MAX: usize = 4096;
 /// The writer thread sleeps this long when the queue is empty, so that a burst of lines does not wake it for
 /// each line.
-const PAUSE: Duration = Duration::from_millis(1);
+const IDLE_SLEEP: Duration = Duration::from_millis(1);
 /// How long a process that ends waits until its log is written.
-const END_LIMIT: Duration = Duration::from_secs(1);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The sending end of the queue to the log's writer thread.
 #[derive(Clone)]
-struct Lines {
+struct LineQueue {
     queue: SyncSender<Vec<u8>>,
     counts: Arc<Counts>,
     /// Prepended to each line: the journal priority, or nothing.
@@ -44,19 +44,19 @@ struct Counts {
     lost: AtomicU64,
 }
 
-impl Lines {
-    fn start(to: impl Write + Send + 'static) -> io::Result<Lines> {
-        let (queue, lines) = sync_channel(LINES_MAX);
+impl LineQueue {
+    fn start(to: impl Write + Send + 'static) -> io::Result<LineQueue> {
+        let (queue, lines) = sync_channel(QUEUED_LINES_MAX);
         let counts = Arc::new(Counts::default());
         let counted = counts.clone();
         std::thread::Builder::new().name("log".into()).spawn(move || write(&lines, &counted, to))?;
-        Ok(Lines { queue, counts, prefix: "" })
+        Ok(LineQueue { queue, counts, prefix: "" })
     }
 
-    /// Waits until all lines are written, but at most `END_LIMIT`.
-    fn end(&self) {
+    /// Waits until all lines are written, but at most `DRAIN_TIMEOUT`.
+    fn drain(&self) {
         let began = Instant::now();
-        while self.counts.waiting.load(Ordering::Acquire) > 0 && began.elapsed() < END_LIMIT {
+        while self.counts.waiting.load(Ordering::Acquire) > 0 && began.elapsed() < DRAIN_TIMEOUT {
             std::thread::sleep(Duration::from_millis(1));
         }
     }
@@ -74,12 +74,12 @@ fn write(lines: &Receiver<Vec<u8>>, counts: &Counts, mut to: impl Write) {
             let _ = to.write_all(line.as_bytes());
         }
         if counts.waiting.fetch_sub(1, Ordering::AcqRel) == 1 {
-            std::thread::sleep(PAUSE);
+            std::thread::sleep(IDLE_SLEEP);
         }
     }
 }
 
-impl Write for Lines {
+impl Write for LineQueue {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         self.counts.waiting.fetch_add(1, Ordering::AcqRel);
         if self.queue.try_send([self.prefix.as_bytes(), line].concat()).is_err() {
@@ -97,20 +97,20 @@ impl Write for Lines {
 
 /// Writes lines to standard error. If that is the journal of systemd, it also gets their priority.
 struct Output {
-    lines: Lines,
+    lines: LineQueue,
     is_journal: bool,
 }
 
 impl MakeWriter<'_> for Output {
-    type Writer = Lines;
+    type Writer = LineQueue;
 
-    fn make_writer(&self) -> Lines {
+    fn make_writer(&self) -> LineQueue {
         self.lines.clone()
     }
 
-    fn make_writer_for(&self, meta: &Metadata<'_>) -> Lines {
+    fn make_writer_for(&self, meta: &Metadata<'_>) -> LineQueue {
         let prefix = if self.is_journal { priority(*meta.level()) } else { "" };
-        Lines { prefix, ..self.lines.clone() }
+        LineQueue { prefix, ..self.lines.clone() }
     }
 }
 
@@ -131,15 +131,15 @@ fn is_journal(file: &std::fs::Metadata, variable: Option<OsString>) -> bool {
 
 /// A guard that flushes the queued log lines when dropped.
 #[must_use = "the last lines are written when it is dropped"]
-pub struct Log(Lines);
+pub struct Log(LineQueue);
 
 impl Log {
     /// Starts the log to standard error, at the level in `CAIRN_LOG`, or else at the level `otherwise`.
-    pub fn start(otherwise: &str, bound: Bound) -> io::Result<Log> {
+    pub fn start(otherwise: &str, rotation: Rotation) -> io::Result<Log> {
         let given = std::env::var("CAIRN_LOG").ok();
-        let filter = given.and_then(|text| EnvFilter::try_new(with_present_names(&text)).ok());
+        let filter = given.and_then(|text| EnvFilter::try_new(with_current_names(&text)).ok());
         let filter = filter.unwrap_or_else(|| EnvFilter::new(otherwise));
-        let lines = Lines::start(file::StandardError::new(bound))?;
+        let lines = LineQueue::start(file::StandardError::new(rotation))?;
         let stream = std::env::var_os("JOURNAL_STREAM");
         let is_journal = std::fs::metadata("/proc/self/fd/2").is_ok_and(|file| is_journal(&file, stream));
         let output = Output { lines: lines.clone(), is_journal };
@@ -149,10 +149,10 @@ impl Log {
     }
 
     /// Makes a panic end the process: with one of its tasks gone, a server would only seem to work.
-    pub fn ends_with_a_panic(&self) {
+    pub fn abort_on_panic(&self) {
         let (report, lines) = (std::panic::take_hook(), self.0.clone());
         std::panic::set_hook(Box::new(move |info| {
-            lines.end();
+            lines.drain();
             report(info);
             std::process::abort();
         }));
@@ -161,7 +161,7 @@ impl Log {
 
 impl Drop for Log {
     fn drop(&mut self) {
-        self.0.end();
+        self.0.drain();
     }
 }
 
@@ -188,15 +188,16 @@ mod tests {
     #[test]
     fn logging_does_not_wait_for_the_disk() {
         let ((go, waits), (wrote, written)) = (mpsc::channel(), mpsc::channel());
-        let mut lines = Lines::start(Slow(waits, wrote)).expect("a thread");
+        let mut lines = LineQueue::start(Slow(waits, wrote)).expect("a thread");
         let (said, all_said) = mpsc::channel();
         std::thread::spawn(move || {
-            (0..2 * LINES_MAX).for_each(|n| writeln!(lines, "line {n}").expect("logging does not wait"));
+            (0..2 * QUEUED_LINES_MAX)
+                .for_each(|n| writeln!(lines, "line {n}").expect("logging does not wait"));
             said.send(lines).expect("the test waits");
         });
         let lines = all_said.recv_timeout(Duration::from_secs(30)).expect("logging does not wait");
         drop(go);
-        lines.end();
+        lines.drain();
         assert_eq!(
             lines.counts.waiting.load(Ordering::Acquire),
             0,
@@ -214,12 +215,12 @@ mod tests {
         assert!(!is_journal(&other, Some(stream)) && !is_journal(&file, None));
 
         let ((go, waits), (wrote, written)) = (mpsc::channel(), mpsc::channel());
-        let lines = Lines::start(Slow(waits, wrote)).expect("a thread");
+        let lines = LineQueue::start(Slow(waits, wrote)).expect("a thread");
         let output = Output { lines: lines.clone(), is_journal: true };
         let log = tracing_subscriber::fmt().with_writer(output).with_ansi(false).finish();
         tracing::subscriber::with_default(log, || tracing::error!("it is full"));
         go.send(()).expect("it waits");
-        lines.end();
+        lines.drain();
         let line = written.recv().expect("a line");
         assert!(line.starts_with("<3>") && line.ends_with("it is full\n"), "{line}");
     }
@@ -227,21 +228,22 @@ mod tests {
     #[test]
     fn dropped_lines_are_counted() {
         let ((go, waits), (wrote, written)) = (mpsc::channel(), mpsc::channel());
-        let mut lines = Lines::start(Slow(waits, wrote)).expect("a thread");
-        let say =
-            |lines: &mut Lines, what: &str| lines.write_all(what.as_bytes()).expect("logging does not wait");
+        let mut lines = LineQueue::start(Slow(waits, wrote)).expect("a thread");
+        let say = |lines: &mut LineQueue, what: &str| {
+            lines.write_all(what.as_bytes()).expect("logging does not wait")
+        };
         (0..LINES_MAX + 10).for_each(|_| say(&mut lines, "line\n"));
         // The writer may have taken the first line out of the queue already.
         let lost = lines.counts.lost.load(Ordering::Acquire);
         assert!((9..=10).contains(&lost), "{lost} lost");
         (0..LINES_MAX + 20).for_each(|_| go.send(()).expect("it waits"));
-        lines.end();
+        lines.drain();
         let written: Vec<String> = written.try_iter().collect();
         assert_eq!(written[0], "line\n");
         assert!(written[1].starts_with(&lost.to_string()), "{}", written[1]);
         assert_eq!(
             written.iter().filter(|line| *line == "line\n").count() as u64,
-            LINES_MAX as u64 + 10 - lost
+            QUEUED_LINES_MAX as u64 + 10 - lost
         );
     }
 }

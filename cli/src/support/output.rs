@@ -2,7 +2,7 @@
 
 pub use common::units::{format_age, format_bytes, printable};
 
-use crate::support::find_cluster::refuses;
+use crate::support::find_cluster::refuses_connections;
 use chrono::{DateTime, Local};
 use client::{Attr, FileKind};
 use serde_json::{Value, json};
@@ -11,7 +11,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-const NANOS: i64 = 1_000_000_000;
+const NANOS_PER_SECOND: i64 = 1_000_000_000;
 
 /// Like `println!`, but ignores errors: a long-running process must not die because its output goes to a full
 /// disk.
@@ -33,7 +33,7 @@ pub fn notice(what: std::fmt::Arguments) {
 }
 
 /// Reports the parent directories that a command has created, since they may indicate a mistyped path.
-pub fn tell_of_made(dirs: &[String]) {
+pub fn print_created_dirs(dirs: &[String]) {
     if !dirs.is_empty() {
         let what = if dirs.len() == 1 { "directory" } else { "directories" };
         notice(format_args!("made the missing {what} {}", dirs.join(", ")));
@@ -42,13 +42,14 @@ pub fn tell_of_made(dirs: &[String]) {
 
 /// Returns a callback that prints, once, what the command is waiting for and its timeout. The message also
 /// says if all masters refuse connections.
-pub fn waiting(config: &client::Config) -> impl Fn(&dyn std::fmt::Display) + Send + Sync + use<> {
-    let (told, secs, masters) = (AtomicBool::new(false), config.deadline.as_secs(), config.masters.clone());
+pub fn wait_notifier(config: &client::Config) -> impl Fn(&dyn std::fmt::Display) + Send + Sync + use<> {
+    let (printed, secs, masters) =
+        (AtomicBool::new(false), config.deadline.as_secs(), config.masters.clone());
     move |what| {
-        if told.swap(true, Ordering::Relaxed) {
+        if printed.swap(true, Ordering::Relaxed) {
             return;
         }
-        let is_silent = masters.iter().all(|addr| refuses(addr));
+        let is_silent = masters.iter().all(|addr| refuses_connections(addr));
         let why = if is_silent { ": nothing accepts connections there" } else { "" };
         notice(format_args!("waiting for {what}, up to {secs} s{why}"));
     }
@@ -83,7 +84,7 @@ fn letter_and_name(kind: FileKind) -> (char, &'static str) {
 }
 
 /// The type and permissions, like `drwxr-xr-x`.
-pub fn mode(attr: &Attr) -> String {
+pub fn format_mode(attr: &Attr) -> String {
     let (kind, _) = letter_and_name(attr.kind);
     let bit = |i: u32, c: char| if attr.mode & (1 << i) != 0 { c } else { '-' };
     let bits: String = (0..9).rev().map(|i| bit(i, ['x', 'w', 'r'][(i % 3) as usize])).collect();
@@ -108,7 +109,7 @@ pub fn local_time(ns: i64) -> String {
 pub fn attr_json(path: &[u8], attr: &Attr) -> Value {
     with_seconds(json!({
         "path": String::from_utf8_lossy(path),
-        "path_bytes": not_text(path),
+        "path_bytes": bytes_unless_utf8(path),
         "id": attr.file.0,
         "kind": letter_and_name(attr.kind).1,
         "mode": attr.mode,
@@ -125,7 +126,7 @@ pub fn attr_json(path: &[u8], attr: &Attr) -> Value {
 }
 
 /// The path as bytes, if it is not UTF-8.
-pub fn not_text(path: &[u8]) -> Option<&[u8]> {
+pub fn bytes_unless_utf8(path: &[u8]) -> Option<&[u8]> {
     std::str::from_utf8(path).is_err().then_some(path)
 }
 
@@ -135,8 +136,8 @@ pub fn with_seconds(mut value: Value) -> Value {
     let time = |(key, ns): (&String, &Value)| Some((key.strip_suffix("_ns")?.to_owned(), ns.as_i64()?));
     let times: Vec<_> = value.as_object().into_iter().flatten().filter_map(time).collect();
     for (name, ns) in times {
-        value[format!("{name}_seconds")] = ns.div_euclid(NANOS).into();
-        value[format!("{name}_nanoseconds")] = ns.rem_euclid(NANOS).into();
+        value[format!("{name}_seconds")] = ns.div_euclid(NANOS_PER_SECOND).into();
+        value[format!("{name}_nanoseconds")] = ns.rem_euclid(NANOS_PER_SECOND).into();
     }
     value
 }

@@ -1,7 +1,7 @@
 //! Resolves paths in the cluster, and decides where a command puts its results.
 
 use crate::support::failures::refusal;
-use crate::support::output::{printable, tell_of_made};
+use crate::support::output::{print_created_dirs, printable};
 use anyhow::{Context, bail};
 use client::{Attr, Client, FileKind};
 use common::Code;
@@ -10,7 +10,7 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
 /// Maximum of symbolic links followed in a row, as in the kernel.
-pub const LINKS_MAX: usize = 40;
+pub const SYMLINKS_MAX: usize = 40;
 
 /// Converts a path in the cluster as typed by a user. It starts at the root, with or without a slash, or at
 /// an inode (`@f7/b`). Resolves `.` and `..`.
@@ -56,7 +56,7 @@ pub fn parent(path: &[u8]) -> &[u8] {
 }
 
 /// Runs a command that creates the missing parent directories of `target`, and reports which it created.
-pub async fn telling_of_made<T>(client: &Client, target: &[u8], command: impl Future<Output = T>) -> T {
+pub async fn report_new_parents<T>(client: &Client, target: &[u8], command: impl Future<Output = T>) -> T {
     let (mut missing, mut dir) = (vec![], parent(target));
     while dir != b"/" && is_missing(client, dir).await {
         missing.insert(0, dir);
@@ -71,13 +71,13 @@ pub async fn telling_of_made<T>(client: &Client, target: &[u8], command: impl Fu
         }
         made.push(printable(dir));
     }
-    tell_of_made(&made);
+    print_created_dirs(&made);
     done
 }
 
 /// Improves the error of a request that creates `path`: says so if the parent directory is missing, which the
 /// masters' error does not.
-pub async fn in_directory<T>(client: &Client, path: &[u8], done: client::Result<T>) -> anyhow::Result<T> {
+pub async fn with_parent_hint<T>(client: &Client, path: &[u8], done: client::Result<T>) -> anyhow::Result<T> {
     let dir = parent(path);
     match done {
         Err(error) if error.code() == Some(Code::NotFound) && is_missing(client, dir).await => {
@@ -123,7 +123,7 @@ pub async fn resolve(client: &Client, typed: &OsStr) -> anyhow::Result<Vec<u8>> 
 ///
 /// # Errors
 /// The path ends with a slash, and does not refer to a directory.
-pub async fn existing(client: &Client, typed: &OsStr) -> anyhow::Result<Vec<u8>> {
+pub async fn existing_path(client: &Client, typed: &OsStr) -> anyhow::Result<Vec<u8>> {
     let path = resolve(client, typed).await?;
     if names_directory(typed) && client.lookup(&path).await?.kind != FileKind::Directory {
         bail!("{}: not a directory", printable(typed.as_bytes()));
@@ -133,7 +133,7 @@ pub async fn existing(client: &Client, typed: &OsStr) -> anyhow::Result<Vec<u8>>
 
 /// Follows symbolic links within the cluster, and returns the final path and its attributes.
 pub async fn follow(client: &Client, typed: &OsStr) -> anyhow::Result<(Vec<u8>, Attr)> {
-    let at = existing(client, typed).await?;
+    let at = existing_path(client, typed).await?;
     let attr = client.lookup(&at).await?;
     follow_link(client, at, attr).await
 }
@@ -212,7 +212,7 @@ impl Target {
     ///
     /// # Errors
     /// The source is not a directory, and the target was typed as a directory that does not exist.
-    pub fn of(&self, name: &[u8], directory: bool) -> anyhow::Result<Vec<u8>> {
+    pub fn path_for(&self, name: &[u8], directory: bool) -> anyhow::Result<Vec<u8>> {
         match self {
             // For a source without a name, such as `DIR/.`, the contents go directly into the target.
             Target { is_directory: true, path, .. } if !name.is_empty() => Ok(join(path, name)),
@@ -230,7 +230,10 @@ fn no_such_directory(path: &[u8]) -> anyhow::Error {
 }
 
 /// Splits arguments into sources and the target, which must be a directory if there are several sources.
-pub async fn ends<'a>(client: &Client, paths: &'a [OsString]) -> anyhow::Result<(&'a [OsString], Target)> {
+pub async fn sources_and_target<'a>(
+    client: &Client,
+    paths: &'a [OsString],
+) -> anyhow::Result<(&'a [OsString], Target)> {
     let (to, sources) = paths.split_last().context("no target is named")?;
     let to = Target::find(client, to, FollowLinks::ToAll).await?;
     if sources.len() > 1 && !to.is_directory && is_missing(client, &to.path).await {
@@ -264,11 +267,11 @@ mod tests {
     #[test]
     fn only_a_directory_gets_a_path_with_a_slash() {
         let new = |wants_directory| Target { path: b"/new".into(), is_directory: false, wants_directory };
-        assert_eq!(new(false).of(b"f", false).unwrap(), b"/new");
-        assert_eq!(new(true).of(b"d", true).unwrap(), b"/new");
-        assert!(new(true).of(b"f", false).unwrap_err().to_string().contains("no such directory"));
+        assert_eq!(new(false).path_for(b"f", false).unwrap(), b"/new");
+        assert_eq!(new(true).path_for(b"d", true).unwrap(), b"/new");
+        assert!(new(true).path_for(b"f", false).unwrap_err().to_string().contains("no such directory"));
         let old = Target { path: b"/old".into(), is_directory: true, wants_directory: true };
-        assert_eq!(old.of(b"f", false).unwrap(), b"/old/f");
+        assert_eq!(old.path_for(b"f", false).unwrap(), b"/old/f");
     }
 
     #[test]

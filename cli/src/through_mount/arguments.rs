@@ -8,61 +8,61 @@ use std::ffi::OsString;
 
 /// What a command does with a symbolic link at the end of a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LastLink {
+pub enum FinalSymlink {
     /// The command acts on the link itself.
-    Kept,
+    NotFollowed,
     /// The command acts on the link's target.
     Followed,
     /// The command follows a link to a directory, and replaces any other link.
     FollowedToDirectory,
     /// The command reads the link's target, but names the result after the link.
-    Fetched,
+    FollowedKeepingName,
 }
 
 /// What a command does with a path.
 #[derive(Clone, Copy, Debug)]
-pub struct Use {
-    pub link: LastLink,
+pub struct PathUse {
+    pub link: FinalSymlink,
     /// Whether the command modifies the path, or grants access to it.
     pub changes: bool,
     /// Whether the command looks the path up in the trash.
     pub in_trash: bool,
 }
 
-const SHOWS: Use = Use { link: LastLink::Kept, changes: false, in_trash: false };
-const READS: Use = Use { link: LastLink::Followed, ..SHOWS };
-const FETCHES: Use = Use { link: LastLink::Fetched, ..SHOWS };
-const CHANGES_NAME: Use = Use { changes: true, ..SHOWS };
-const CHANGES: Use = Use { link: LastLink::Followed, ..CHANGES_NAME };
-const ENTERS: Use = Use { link: LastLink::FollowedToDirectory, ..CHANGES_NAME };
-const UNDELETES: Use = Use { in_trash: true, ..CHANGES_NAME };
+const INSPECTS: PathUse = PathUse { link: FinalSymlink::NotFollowed, changes: false, in_trash: false };
+const READS: PathUse = PathUse { link: FinalSymlink::Followed, ..SHOWS };
+const FETCHES: PathUse = PathUse { link: FinalSymlink::FollowedKeepingName, ..SHOWS };
+const CHANGES_NAME: PathUse = PathUse { changes: true, ..SHOWS };
+const CHANGES: PathUse = PathUse { link: FinalSymlink::Followed, ..CHANGES_NAME };
+const CREATES_INSIDE: PathUse = PathUse { link: FinalSymlink::FollowedToDirectory, ..CHANGES_NAME };
+const UNDELETES: PathUse = PathUse { in_trash: true, ..CHANGES_NAME };
 
-impl Use {
+impl PathUse {
     /// Whether to follow a final symbolic link that lies outside any mount, as `$PWD` can. A command that
     /// deletes or renames a link must never act on its target.
     pub fn follows_local_link(self) -> bool {
-        !self.changes || self.link != LastLink::Kept
+        !self.changes || self.link != FinalSymlink::NotFollowed
     }
 }
 
 /// A path of the command line.
 pub struct Argument<'a> {
     pub typed: &'a mut OsString,
-    pub how: Use,
+    pub usage: PathUse,
 }
 
 impl Argument<'_> {
     /// The Cairn mount into which the path leads, if the path is absolute.
-    pub fn entered<'t>(&self, table: &'t Table) -> Option<&'t Mount> {
-        walk::entered(table, self.typed, self.how.follows_local_link())
+    pub fn entered_mount<'t>(&self, table: &'t Table) -> Option<&'t Mount> {
+        walk::entered_mount(table, self.typed, self.usage.follows_local_link())
     }
 }
 
-fn all<'a>(paths: impl IntoIterator<Item = &'a mut OsString>, how: Use) -> Vec<Argument<'a>> {
-    paths.into_iter().map(|typed| Argument { typed, how }).collect()
+fn used_as<'a>(paths: impl IntoIterator<Item = &'a mut OsString>, usage: PathUse) -> Vec<Argument<'a>> {
+    paths.into_iter().map(|typed| Argument { typed, usage }).collect()
 }
 
-fn both<'a>(mut first: Vec<Argument<'a>>, second: Vec<Argument<'a>>) -> Vec<Argument<'a>> {
+fn concat<'a>(mut first: Vec<Argument<'a>>, second: Vec<Argument<'a>>) -> Vec<Argument<'a>> {
     first.extend(second);
     first
 }
@@ -79,67 +79,67 @@ pub fn default_to_working_directory(command: &mut Command) {
 }
 
 /// The arguments of a command that are paths in the cluster.
-pub fn of(command: &mut Command) -> Vec<Argument<'_>> {
+pub fn cluster_paths(command: &mut Command) -> Vec<Argument<'_>> {
     match command {
-        Command::Fs(command) => of_fs(command),
-        Command::Snapshot { command } => of_snapshot(command),
-        Command::Admin { command } => of_admin(command),
-        Command::Mount(mount) => all(&mut mount.root, CHANGES),
-        Command::Drill(drill) => all(&mut drill.path, CHANGES),
-        Command::S3(gateway) => all(&mut gateway.root, CHANGES),
+        Command::Fs(command) => fs_paths(command),
+        Command::Snapshot { command } => snapshot_paths(command),
+        Command::Admin { command } => admin_paths(command),
+        Command::Mount(mount) => used_as(&mut mount.root, CHANGES),
+        Command::Drill(drill) => used_as(&mut drill.path, CHANGES),
+        Command::S3(gateway) => used_as(&mut gateway.root, CHANGES),
         _ => vec![],
     }
 }
 
-fn of_fs(command: &mut Fs) -> Vec<Argument<'_>> {
+fn fs_paths(command: &mut Fs) -> Vec<Argument<'_>> {
     match command {
-        Fs::Put { paths, .. } => all(paths.last_mut(), CHANGES),
+        Fs::Put { paths, .. } => used_as(paths.last_mut(), CHANGES),
         Fs::Get { paths, recursive, .. } => {
             let sources = paths.len().saturating_sub(1).max(1);
-            let how = match paths.get(sources) {
+            let usage = match paths.get(sources) {
                 Some(to) if is_stdout(to) => READS,
-                _ if *recursive => SHOWS,
+                _ if *recursive => INSPECTS,
                 _ => FETCHES,
             };
-            all(paths.iter_mut().take(sources), how)
+            used_as(paths.iter_mut().take(sources), usage)
         }
-        Fs::Cat { paths } => all(paths, READS),
-        Fs::Ls { path, .. } | Fs::Tree { path } => all(path, SHOWS),
-        Fs::Df { path, .. } => all(path, READS),
-        Fs::Stat { paths } | Fs::Du { paths, .. } => all(paths, SHOWS),
-        Fs::Mkdir { paths, parents } => all(paths, if *parents { ENTERS } else { CHANGES_NAME }),
+        Fs::Cat { paths } => used_as(paths, READS),
+        Fs::Ls { path, .. } | Fs::Tree { path } => used_as(path, INSPECTS),
+        Fs::Df { path, .. } => used_as(path, READS),
+        Fs::Stat { paths } | Fs::Du { paths, .. } => used_as(paths, INSPECTS),
+        Fs::Mkdir { paths, parents } => used_as(paths, if *parents { CREATES_INSIDE } else { CHANGES_NAME }),
         Fs::Cp { paths, .. } => match paths.split_last_mut() {
-            Some((to, sources)) => both(all(sources, SHOWS), all([to], CHANGES)),
+            Some((to, sources)) => concat(used_as(sources, INSPECTS), used_as([to], CHANGES)),
             None => vec![],
         },
-        Fs::Mv { from, to, .. } => both(all([from], CHANGES_NAME), all([to], ENTERS)),
+        Fs::Mv { from, to, .. } => concat(used_as([from], CHANGES_NAME), used_as([to], CREATES_INSIDE)),
         Fs::Ln { symbolic, target, name, .. } => {
-            let how = if names_directory(name) { ENTERS } else { CHANGES_NAME };
+            let usage = if names_directory(name) { CREATES_INSIDE } else { CHANGES_NAME };
             // The target of a symbolic link is only text.
-            both(all((!*symbolic).then_some(target), CHANGES_NAME), all([name], how))
+            concat(used_as((!*symbolic).then_some(target), CHANGES_NAME), used_as([name], usage))
         }
-        Fs::Rm { paths, .. } | Fs::Touch { paths } => all(paths, CHANGES_NAME),
-        Fs::Append { path, .. } | Fs::Truncate { path, .. } => all([path], CHANGES),
-        Fs::Undelete { path, list: true, .. } => all(path, Use { changes: false, ..UNDELETES }),
-        Fs::Undelete { path, to, .. } => both(all(path, UNDELETES), all(to, ENTERS)),
+        Fs::Rm { paths, .. } | Fs::Touch { paths } => used_as(paths, CHANGES_NAME),
+        Fs::Append { path, .. } | Fs::Truncate { path, .. } => used_as([path], CHANGES),
+        Fs::Undelete { path, list: true, .. } => used_as(path, PathUse { changes: false, ..UNDELETES }),
+        Fs::Undelete { path, to, .. } => concat(used_as(path, UNDELETES), used_as(to, CREATES_INSIDE)),
     }
 }
 
-fn of_snapshot(command: &mut Snapshot) -> Vec<Argument<'_>> {
+fn snapshot_paths(command: &mut Snapshot) -> Vec<Argument<'_>> {
     match command {
-        Snapshot::Create { dir, .. } | Snapshot::Delete { dir, .. } => all([dir], CHANGES),
-        Snapshot::List { dir } => all(dir, READS),
-        Snapshot::Restore { dir, paths, .. } => both(all([dir], CHANGES), all(paths, CHANGES_NAME)),
+        Snapshot::Create { dir, .. } | Snapshot::Delete { dir, .. } => used_as([dir], CHANGES),
+        Snapshot::List { dir } => used_as(dir, READS),
+        Snapshot::Restore { dir, paths, .. } => concat(used_as([dir], CHANGES), used_as(paths, CHANGES_NAME)),
     }
 }
 
-fn of_admin(command: &mut Admin) -> Vec<Argument<'_>> {
+fn admin_paths(command: &mut Admin) -> Vec<Argument<'_>> {
     match command {
-        Admin::Chunks { path } | Admin::Locate { path, .. } => all([path], READS),
-        Admin::Audit { path, from, .. } => both(all([path], SHOWS), all(from, SHOWS)),
-        Admin::Policy { path, .. } => all([path], CHANGES),
-        Admin::Quota { path, .. } => all(path, CHANGES),
-        Admin::Client { command: ClientCommand::Add { new, .. } } => all(&mut new.path, CHANGES),
+        Admin::Chunks { path } | Admin::Locate { path, .. } => used_as([path], READS),
+        Admin::Audit { path, from, .. } => concat(used_as([path], INSPECTS), used_as(from, INSPECTS)),
+        Admin::Policy { path, .. } => used_as([path], CHANGES),
+        Admin::Quota { path, .. } => used_as(path, CHANGES),
+        Admin::Client { command: ClientCommand::Add { new, .. } } => used_as(&mut new.path, CHANGES),
         _ => vec![],
     }
 }
@@ -176,7 +176,8 @@ mod tests {
             "s3 --root P",
         ] {
             let mut args = Cairn::try_parse_from(["cairn"].into_iter().chain(line.split(' '))).unwrap();
-            let paths: Vec<OsString> = of(&mut args.command).iter().map(|path| path.typed.clone()).collect();
+            let paths: Vec<OsString> =
+                cluster_paths(&mut args.command).iter().map(|path| path.typed.clone()).collect();
             assert_eq!(paths, vec!["P"; line.matches('P').count()], "{line}");
         }
     }

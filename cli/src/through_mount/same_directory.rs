@@ -12,10 +12,10 @@ use std::path::Path;
 use std::time::Duration;
 
 /// The inode number that FUSE reports for a mount's root, whatever its file id.
-pub const MOUNTED_INODE: u64 = 1;
+pub const MOUNT_ROOT_INODE: u64 = 1;
 /// The comparison is retried, since a mount may return cached timestamps for a second.
-const TRIES: u32 = 4;
-const AGAIN: Duration = Duration::from_millis(400);
+const ATTEMPTS_MAX: u32 = 4;
+const RETRY_DELAY: Duration = Duration::from_millis(400);
 
 /// Whether `local` is the cluster's directory `path`, seen through a mount. Also compares the ctime, since a
 /// directory of another cluster can have the same inode number.
@@ -28,7 +28,7 @@ pub async fn is_same(client: &Client, local: &Path, path: &[u8]) -> anyhow::Resu
         let Ok(attr) = client.lookup(path).await else { return Ok(false) };
         let meta = std::fs::metadata(local).with_context(about)?;
         let has_same_id = match meta.ino() {
-            MOUNTED_INODE => has_same_entry(client, local, path).await,
+            MOUNT_ROOT_INODE => has_same_entry(client, local, path).await,
             ino => ino == attr.file.0,
         };
         if !has_same_id || attr.kind != FileKind::Directory {
@@ -37,7 +37,7 @@ pub async fn is_same(client: &Client, local: &Path, path: &[u8]) -> anyhow::Resu
         if meta.ctime() * 1_000_000_000 + meta.ctime_nsec() == attr.ctime_ns {
             return Ok(true);
         }
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
     Ok(false)
 }

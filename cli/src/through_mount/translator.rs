@@ -1,9 +1,9 @@
 //! Translates a local path into a cluster path, and verifies the result with the masters.
 
-use super::arguments::{LastLink, Use};
-use super::same_directory::{self, MOUNTED_INODE};
+use super::arguments::{FinalSymlink, PathUse};
+use super::same_directory::{self, MOUNT_ROOT_INODE};
 use super::table::{Mount, Table};
-use super::walk::{Place, entered, walk};
+use super::walk::{ResolvedPath, entered_mount, walk};
 use crate::support::output::{notice, printable, printable_path};
 use crate::support::paths::{self, join, names_directory, parent};
 use anyhow::{Context, bail};
@@ -34,7 +34,7 @@ struct Translated {
 
 impl Translated {
     /// Restores the trailing `/` or `/.` of the typed path, which is significant to commands.
-    fn ending_like(self, typed: &OsStr) -> OsString {
+    fn with_suffix_of(self, typed: &OsStr) -> OsString {
         OsString::from_vec(match typed.as_bytes().last() {
             Some(b'/') => join(&self.path, b""),
             _ if names_directory(typed) => join(&self.path, b"."),
@@ -49,25 +49,31 @@ impl<'a> Translator<'a> {
     }
 
     /// Translates a path that begins at a directory in a mount.
-    pub async fn relative(&mut self, start: &Path, typed: &OsStr, how: Use) -> anyhow::Result<OsString> {
-        Ok(self.translate(start, typed, how).await?.ending_like(typed))
+    pub async fn relative(
+        &mut self,
+        start: &Path,
+        typed: &OsStr,
+        usage: PathUse,
+    ) -> anyhow::Result<OsString> {
+        Ok(self.translate(start, typed, usage).await?.with_suffix_of(typed))
     }
 
     /// Translates an absolute path that leads into a mount, unless the same path exists in the cluster. If
     /// only a prefix that includes the mount point exists there, as for a new file, the reading with fewer
     /// missing components wins.
-    pub async fn absolute(&mut self, typed: &OsStr, how: Use) -> anyhow::Result<OsString> {
+    pub async fn absolute(&mut self, typed: &OsStr, usage: PathUse) -> anyhow::Result<OsString> {
         let own = paths::path(typed);
         let (existing, missing) = self.existing_part(&own).await?;
-        if missing == 0 || how.in_trash && self.client.trash().await?.iter().any(|entry| entry.path == own) {
+        if missing == 0 || usage.in_trash && self.client.trash().await?.iter().any(|entry| entry.path == own)
+        {
             return Ok(typed.into());
         }
-        let translated = self.translate(Path::new("/"), typed, how).await;
+        let translated = self.translate(Path::new("/"), typed, usage).await;
         // For error messages: a path from the root's inode, which is never taken for a path through a mount.
         let from_root = word(OsStr::from_bytes(&[&inode_path(FileId::ROOT)[..], &own].concat())).to_string();
-        if entered(self.table, OsStr::from_bytes(existing), true).is_none() {
+        if entered_mount(self.table, OsStr::from_bytes(existing), true).is_none() {
             return match translated {
-                Ok(translated) => Ok(translated.ending_like(typed)),
+                Ok(translated) => Ok(translated.with_suffix_of(typed)),
                 Err(error) => bail!("{error:#}. To name this path in the cluster itself, write {from_root}"),
             };
         }
@@ -75,7 +81,7 @@ impl<'a> Translator<'a> {
             return Ok(typed.into());
         };
         let shown = printable(&translated.path);
-        if missing == 1 && how.changes {
+        if missing == 1 && usage.changes {
             bail!(
                 "through the mount this is {shown}, but the cluster has a directory {}, too; write {} or {from_root}",
                 printable(existing),
@@ -83,7 +89,7 @@ impl<'a> Translator<'a> {
             );
         }
         notice(format_args!("{} leads through a mount to {shown}", printable(&own)));
-        Ok(translated.ending_like(typed))
+        Ok(translated.with_suffix_of(typed))
     }
 
     /// The longest prefix of `path` that exists in the cluster, and the number of remaining components.
@@ -112,22 +118,24 @@ impl<'a> Translator<'a> {
         }
     }
 
-    async fn translate(&mut self, start: &Path, typed: &OsStr, how: Use) -> anyhow::Result<Translated> {
+    async fn translate(&mut self, start: &Path, typed: &OsStr, usage: PathUse) -> anyhow::Result<Translated> {
         let table = self.table;
-        let follows = |link: &Path| match how.link {
-            _ if table.cluster_at(link).is_none() => how.follows_local_link(),
-            LastLink::Followed => true,
-            LastLink::FollowedToDirectory => link.is_dir(),
-            LastLink::Kept | LastLink::Fetched => !how.changes && names_directory(typed),
+        let follows = |link: &Path| match usage.link {
+            _ if table.cluster_at(link).is_none() => usage.follows_local_link(),
+            FinalSymlink::Followed => true,
+            FinalSymlink::FollowedToDirectory => link.is_dir(),
+            FinalSymlink::NotFollowed | FinalSymlink::FollowedKeepingName => {
+                !usage.changes && names_directory(typed)
+            }
         };
         let place = walk(start, typed, follows)?;
-        let translated = self.in_cluster(&place).await?;
+        let translated = self.cluster_path(&place).await?;
         // The command would follow this link by the cluster's rules, in which `/` is the root of the cluster.
-        if how.link != LastLink::Kept
+        if usage.link != FinalSymlink::NotFollowed
             && place.found.is_symlink()
             && let Ok((there, attr)) = paths::follow(&self.client, OsStr::from_bytes(&translated.path)).await
-            && (how.link == LastLink::Fetched || attr.kind == FileKind::Directory)
-            && !self.in_cluster(&walk(start, typed, |_| true)?).await.is_ok_and(|here| here.path == there)
+            && (usage.link == FinalSymlink::FollowedKeepingName || attr.kind == FileKind::Directory)
+            && !self.cluster_path(&walk(start, typed, |_| true)?).await.is_ok_and(|here| here.path == there)
         {
             bail!(
                 "this symbolic link leads to {} in the cluster, but elsewhere in the mount; name its target",
@@ -137,7 +145,10 @@ impl<'a> Translator<'a> {
         Ok(translated)
     }
 
-    async fn in_cluster(&mut self, Place { found, missing }: &Place) -> anyhow::Result<Translated> {
+    async fn cluster_path(
+        &mut self,
+        ResolvedPath { found, missing }: &ResolvedPath,
+    ) -> anyhow::Result<Translated> {
         let Some(mount) = self.table.cluster_at(found) else {
             bail!("this path leaves the mount for {}, which is in no cluster", printable_path(found));
         };
@@ -147,7 +158,7 @@ impl<'a> Translator<'a> {
             let path = self.confirm(mount, dir).await?;
             self.confirmed.insert(dir.into(), path);
         }
-        let path = below(&self.confirmed[dir], found.strip_prefix(dir)?);
+        let path = join_components(&self.confirmed[dir], found.strip_prefix(dir)?);
         let path = missing.iter().fold(path, |path, name| join(&path, name.as_bytes()));
         Ok(Translated { path, missing: missing.len() })
     }
@@ -158,7 +169,9 @@ impl<'a> Translator<'a> {
         let identity =
             Identity::of_mount(&mount.point).with_context(|| format!("ask the mount at {point}"))?;
         let own = self.client.cluster_id();
-        if let Some(other) = identity.as_ref().map(|told| told.cluster).filter(|cluster| *cluster != own) {
+        if let Some(other) =
+            identity.as_ref().map(|identity| identity.cluster).filter(|cluster| *cluster != own)
+        {
             bail!(
                 "{point} is a mount of cluster {other}, but this command uses cluster {own}; \
                  name the mount's cluster with --cluster"
@@ -167,19 +180,19 @@ impl<'a> Translator<'a> {
         mount.send_changes().with_context(|| format!("send the delayed changes of the mount at {point}"))?;
         let id_of = |dir: &Path| {
             dir.metadata().map(|meta| match meta.ino() {
-                MOUNTED_INODE => identity.as_ref().map(|told| told.root_id),
+                MOUNT_ROOT_INODE => identity.as_ref().map(|identity| identity.root_id),
                 ino => Some(FileId(ino)),
             })
         };
         let roots = match &identity {
-            Some(told) => vec![told.root.clone()],
+            Some(identity) => vec![identity.root.clone()],
             None => [vec![self.client.directory().into(), b"/".into()], roots_of_running_mounts()].concat(),
         };
         // If the mounted directory was renamed, its id still leads to it.
         let by_id = id_of(&mount.point)?.map(inode_path);
         let (id, mut is_forbidden) = (id_of(dir)?, false);
-        for top in roots.iter().map(|root| below(root, &mount.bound)).chain(by_id) {
-            let path = below(&top, dir.strip_prefix(&mount.point)?);
+        for top in roots.iter().map(|root| join_components(root, &mount.bound)).chain(by_id) {
+            let path = join_components(&top, dir.strip_prefix(&mount.point)?);
             let found = self.find(&path).await?;
             is_forbidden |= matches!(found, Err(Code::NoRight));
             let is_same = match identity {
@@ -223,7 +236,7 @@ fn root_option(line: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Appends the names of a local path to a path in the cluster.
-fn below(dir: &[u8], names: &Path) -> Vec<u8> {
+fn join_components(dir: &[u8], names: &Path) -> Vec<u8> {
     let names = names.components().filter(|name| matches!(name, Component::Normal(_)));
     names.fold(dir.into(), |path, name| join(&path, name.as_os_str().as_bytes()))
 }

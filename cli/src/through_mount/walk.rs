@@ -1,7 +1,7 @@
 //! Follows a local path as the kernel does, but also if its last names do not exist.
 
 use super::table::{Mount, Table};
-use crate::support::paths::LINKS_MAX;
+use crate::support::paths::SYMLINKS_MAX;
 use rustix::io::Errno;
 use std::ffi::{OsStr, OsString};
 use std::io::{self, ErrorKind};
@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 /// A resolved local path, split into its existing and missing parts.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct ResolvedPath {
     /// The part that exists, without `.`, `..` and symbolic links. Only its last name can be a link.
     pub found: PathBuf,
     /// The components after `found`, which do not exist.
@@ -18,13 +18,13 @@ pub struct Place {
 }
 
 /// Resolves a path relative to `start`. `follows` decides whether a final symbolic link is followed.
-pub fn walk(start: &Path, typed: &OsStr, follows: impl Fn(&Path) -> bool) -> io::Result<Place> {
+pub fn walk(start: &Path, typed: &OsStr, follows: impl Fn(&Path) -> bool) -> io::Result<ResolvedPath> {
     walk_until(start, typed, follows, |_| false)
 }
 
 /// The first mount of a cluster into which an absolute path leads. No request goes to that mount, or to another server:
 /// most such paths are meant for the cluster, and must not wait for a mount that hangs.
-pub fn entered<'a>(table: &'a Table, typed: &OsStr, follows: bool) -> Option<&'a Mount> {
+pub fn entered_mount<'a>(table: &'a Table, typed: &OsStr, follows: bool) -> Option<&'a Mount> {
     if !Path::new(typed).is_absolute() || !table.has_clusters() {
         return None;
     }
@@ -37,8 +37,8 @@ fn walk_until(
     typed: &OsStr,
     follows: impl Fn(&Path) -> bool,
     stops: impl Fn(&Path) -> bool,
-) -> io::Result<Place> {
-    let (mut at, mut left, mut links) = (start.to_owned(), last_first(typed), 0);
+) -> io::Result<ResolvedPath> {
+    let (mut at, mut left, mut links) = (start.to_owned(), reversed_components(typed), 0);
     while let Some(name) = left.pop() {
         if name == ".." {
             at.pop();
@@ -48,34 +48,34 @@ fn walk_until(
         }
         let next = at.join(&name);
         if stops(&next) {
-            return Ok(Place { found: next, missing: vec![] });
+            return Ok(ResolvedPath { found: next, missing: vec![] });
         }
         match next.symlink_metadata() {
             Ok(meta) if meta.is_symlink() && (!left.is_empty() || follows(&next)) => {
                 links += 1;
-                if links > LINKS_MAX {
+                if links > SYMLINKS_MAX {
                     return Err(Errno::LOOP.into());
                 }
                 let target = next.read_link()?;
                 if target.is_absolute() {
                     at = "/".into();
                 }
-                left.extend(last_first(target.as_os_str()));
+                left.extend(reversed_components(target.as_os_str()));
             }
             Ok(meta) if meta.is_dir() || left.is_empty() => at = next,
             Ok(_) => return Err(Errno::NOTDIR.into()),
             // `..` cannot be resolved after a missing directory.
             Err(error) if error.kind() == ErrorKind::NotFound && !left.iter().any(|name| name == "..") => {
                 let rest = left.into_iter().rev().filter(|name| name != ".");
-                return Ok(Place { found: at, missing: std::iter::once(name).chain(rest).collect() });
+                return Ok(ResolvedPath { found: at, missing: std::iter::once(name).chain(rest).collect() });
             }
             Err(error) => return Err(error),
         }
     }
-    Ok(Place { found: at, missing: vec![] })
+    Ok(ResolvedPath { found: at, missing: vec![] })
 }
 
-fn last_first(path: &OsStr) -> Vec<OsString> {
+fn reversed_components(path: &OsStr) -> Vec<OsString> {
     let names = path.as_bytes().rsplit(|b| *b == b'/').filter(|name| !name.is_empty());
     names.map(|name| OsStr::from_bytes(name).into()).collect()
 }
@@ -102,7 +102,8 @@ mod tests {
             ("near/.", false, "a/b", &[]),
             ("far//b/new/./x/", false, "a/b", &["new", "x"]),
         ] {
-            let place = Place { found: top.join(found), missing: missing.iter().map(Into::into).collect() };
+            let place =
+                ResolvedPath { found: top.join(found), missing: missing.iter().map(Into::into).collect() };
             assert_eq!(leads(typed, follows).unwrap(), place, "{typed}");
         }
         for typed in ["new/../file", "file/..", "loop/x"] {
@@ -113,7 +114,8 @@ mod tests {
         symlink("mnt/x", top.join("into")).unwrap();
         let table =
             Table::parse(format!("2 1 0:4 / {}/mnt rw - fuse.cairn cairn rw", top.display()).as_bytes());
-        let enters = |typed: &str, follows| entered(&table, top.join(typed).as_os_str(), follows).is_some();
+        let enters =
+            |typed: &str, follows| entered_mount(&table, top.join(typed).as_os_str(), follows).is_some();
         assert!(enters("mnt/x", false) && enters("into/y", false) && enters("into", true));
         assert!(!enters("into", false) && !enters("a/mnt", true));
     }

@@ -6,7 +6,7 @@ use crate::support::find_cluster;
 use anyhow::{Context, ensure};
 
 pub fn run(cluster: &Option<String>, args: Bench, json: bool) -> anyhow::Result<()> {
-    args.life.end_with_parent()?;
+    args.lifetime.end_with_parent()?;
     let what = args.what.or(args.compare.as_ref().map(|_| BenchCommand::All));
     let what = what.context("name a load, as in `cairn bench all`; `cairn bench --help` lists them")?;
     ensure!(

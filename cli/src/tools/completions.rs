@@ -2,7 +2,7 @@
 //! with the words of the command line.
 
 use crate::support::find_cluster;
-use crate::through_mount::{Names, names_for};
+use crate::through_mount::{CompletionSource, completion_source};
 use clap::builder::ValueParser;
 use clap::{Arg, Command, CommandFactory};
 use clap_complete::engine::{ArgValueCompleter, CompletionCandidate, PathCompleter, ValueCompleter};
@@ -16,13 +16,13 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 /// The environment variable in which the completion script passes the shell's name.
-const VARIABLE: &str = "CAIRN_COMPLETE";
+const SHELL_ENV_VAR: &str = "CAIRN_COMPLETE";
 /// Timeout for completing cluster paths. It is short because the user is typing.
-const ANSWERED_WITHIN: Duration = Duration::from_millis(300);
+const COMPLETION_TIMEOUT: Duration = Duration::from_millis(300);
 /// Maximum number of completion candidates.
 const NAMES_MAX: u32 = 1000;
 /// Arguments of type `OsString` that are not paths.
-const NO_PATHS: [&str; 3] = ["text", "name", "names"];
+const NON_PATH_ARGS: [&str; 3] = ["text", "name", "names"];
 
 /// Makes bash put paths into quotes where they need them.
 const BASH_QUOTES: &[u8] = br#"_cairn() {
@@ -32,17 +32,18 @@ const BASH_QUOTES: &[u8] = br#"_cairn() {
 complete -o nospace -o bashdefault -F _cairn cairn
 "#;
 /// zsh loads the script at the first Tab, so the script must also serve that first completion.
-const ZSH_FIRST: &[u8] = br#"if [ "$funcstack[1]" = _cairn ]; then _clap_dynamic_completer_cairn "$@"; fi
+const ZSH_FIRST_COMPLETION: &[u8] =
+    br#"if [ "$funcstack[1]" = _cairn ]; then _clap_dynamic_completer_cairn "$@"; fi
 "#;
 
 /// Prints the script that registers this program as a shell's completer.
 pub fn print_script(shell: clap_complete::Shell) -> io::Result<()> {
     let (shells, mut script) = (Shells::builtins(), vec![]);
     let shell = shells.completer(&shell.to_string()).expect("both lists have the same shells");
-    shell.write_registration(VARIABLE, "cairn", "cairn", "cairn", &mut script)?;
+    shell.write_registration(SHELL_ENV_VAR, "cairn", "cairn", "cairn", &mut script)?;
     script.extend_from_slice(match shell.name() {
         "bash" => BASH_QUOTES,
-        "zsh" => ZSH_FIRST,
+        "zsh" => ZSH_FIRST_COMPLETION,
         _ => b"",
     });
     io::stdout().write_all(&script)
@@ -50,12 +51,12 @@ pub fn print_script(shell: clap_complete::Shell) -> io::Result<()> {
 
 /// Prints completions and returns `true` if a shell requested them. Errors are not printed, since they would
 /// garble the user's command line.
-pub fn answer_shell() -> bool {
-    if std::env::var_os(VARIABLE).is_none_or(|shell| shell.is_empty() || shell == "0") {
+pub fn complete_if_requested() -> bool {
+    if std::env::var_os(SHELL_ENV_VAR).is_none_or(|shell| shell.is_empty() || shell == "0") {
         return false;
     }
     let command = || with_paths(crate::args::Cairn::command());
-    let answer = CompleteEnv::with_factory(command).var(VARIABLE);
+    let answer = CompleteEnv::with_factory(command).var(SHELL_ENV_VAR);
     let _ = answer.try_complete(std::env::args_os(), std::env::current_dir().ok().as_deref());
     true
 }
@@ -66,7 +67,7 @@ fn with_paths(command: Command) -> Command {
     let is_transfer = matches!(command.get_name(), "put" | "get");
     let complete = |arg: Arg| {
         let can_be_path = arg.get_value_parser().type_id() == ValueParser::os_string().type_id();
-        match can_be_path && !NO_PATHS.contains(&arg.get_id().as_str()) {
+        match can_be_path && !NON_PATH_ARGS.contains(&arg.get_id().as_str()) {
             true => arg.add(ArgValueCompleter::new(move |typed: &OsStr| paths(typed, is_transfer))),
             false => arg,
         }
@@ -78,14 +79,14 @@ fn with_paths(command: Command) -> Command {
 /// set.
 fn paths(typed: &OsStr, also_local: bool) -> Vec<CompletionCandidate> {
     let (cluster, plain) = (named_cluster(std::env::args_os()), without_backslashes(typed.as_bytes()));
-    let names = names_for(OsStr::from_bytes(&plain));
-    if names == Names::Mount {
+    let names = completion_source(OsStr::from_bytes(&plain));
+    if names == CompletionSource::Mount {
         return PathCompleter::any().complete(typed);
     }
-    let also_local = also_local || names == Names::Both;
+    let also_local = also_local || names == CompletionSource::Both;
     let (found, answer) = mpsc::channel();
     std::thread::spawn(move || found.send(find(&cluster, &plain)));
-    let found = answer.recv_timeout(ANSWERED_WITHIN).ok().flatten().unwrap_or_default();
+    let found = answer.recv_timeout(COMPLETION_TIMEOUT).ok().flatten().unwrap_or_default();
     let there = found.into_iter().map(|path| CompletionCandidate::new(OsString::from_vec(path)));
     let here = if also_local { PathCompleter::any().complete(typed) } else { vec![] };
     let all: BTreeSet<CompletionCandidate> = there.chain(here).collect();
@@ -93,7 +94,7 @@ fn paths(typed: &OsStr, also_local: bool) -> Vec<CompletionCandidate> {
 }
 
 fn find(cluster: &Option<String>, typed: &[u8]) -> Option<Vec<Vec<u8>>> {
-    let config = Config { deadline: ANSWERED_WITHIN, ..find_cluster::find_silently(cluster).ok()? };
+    let config = Config { deadline: COMPLETION_TIMEOUT, ..find_cluster::find_silently(cluster).ok()? };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
     runtime.block_on(async {
         let client = Client::connect(config).await.ok()?;

@@ -13,7 +13,7 @@ use std::time::Duration;
 const WATCH_SECONDS_MAX: u64 = 3600;
 
 pub fn run(args: args::Drill, cluster: &Option<String>, json: bool) -> anyhow::Result<()> {
-    args.life.end_with_parent()?;
+    args.lifetime.end_with_parent()?;
     let is_watch = args.name == "watch";
     ensure!(
         is_watch || args.seconds.is_none() && args.path.is_none(),
@@ -53,13 +53,13 @@ pub fn run(args: args::Drill, cluster: &Option<String>, json: bool) -> anyhow::R
     let runtime = runtime()?;
     let mut outcomes = vec![];
     if is_watch {
-        outcomes.push(shown(runtime.block_on(watch(&args, cluster, json))?, json));
+        outcomes.push(print_outcome(runtime.block_on(watch(&args, cluster, json))?, json));
     }
     for drill in chosen {
         if outcomes.iter().all(|outcome| outcome.failure().is_none()) {
             let outcome =
                 runtime.block_on(ops::drill::run(drill, args.repeats, &dir, args.file_system, &binary))?;
-            outcomes.push(shown(outcome, json));
+            outcomes.push(print_outcome(outcome, json));
         }
     }
     if let Some(path) = &args.report {
@@ -72,7 +72,7 @@ pub fn run(args: args::Drill, cluster: &Option<String>, json: bool) -> anyhow::R
     args.table.map_or(Ok(()), |path| ops::drill::write_table(&path, &outcomes))
 }
 
-fn shown(outcome: Outcome, json: bool) -> Outcome {
+fn print_outcome(outcome: Outcome, json: bool) -> Outcome {
     let text = if json { outcome.json() } else { outcome.text() };
     print_line(format_args!("{}", text.trim_end()));
     outcome

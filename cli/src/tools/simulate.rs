@@ -19,7 +19,7 @@ pub fn run(options: Sim, json: bool) -> anyhow::Result<()> {
     if let Some(path) = &options.replay {
         return replay(path, json);
     }
-    options.life.end_with_parent()?;
+    options.lifetime.end_with_parent()?;
     let all = scenarios();
     if options.scenario == "list" {
         for (name, options) in &all {
@@ -39,7 +39,7 @@ pub fn run(options: Sim, json: bool) -> anyhow::Result<()> {
     };
     let mut failed = 0;
     for (name, scenario) in chosen {
-        failed += one(name, &scenario, &options, jobs, json)?;
+        failed += run_scenario(name, &scenario, &options, jobs, json)?;
     }
     ensure!(failed == 0, "{failed} seeds failed; `cairn sim --replay FILE` runs one again");
     Ok(())
@@ -59,18 +59,24 @@ fn describe(o: &Options) -> String {
 }
 
 #[derive(Default)]
-struct Sum {
+struct ScenarioTotals {
     seeds: u64,
     done: RunStats,
     failures: Vec<(u64, Failure)>,
 }
 
 /// Runs all seeds of a scenario. Returns how many have failed.
-fn one(name: &str, scenario: &Options, options: &Sim, jobs: usize, json: bool) -> anyhow::Result<usize> {
+fn run_scenario(
+    name: &str,
+    scenario: &Options,
+    options: &Sim,
+    jobs: usize,
+    json: bool,
+) -> anyhow::Result<usize> {
     let began = Instant::now();
     let next = AtomicU64::new(options.seed);
     let end = options.seed.saturating_add(options.seeds);
-    let sum = Mutex::new(Sum::default());
+    let sum = Mutex::new(ScenarioTotals::default());
     let bar = match std::io::stderr().is_terminal() && !json {
         true => indicatif::ProgressBar::new(options.seeds),
         false => indicatif::ProgressBar::hidden(),
@@ -98,7 +104,7 @@ fn one(name: &str, scenario: &Options, options: &Sim, jobs: usize, json: bool) -
         }
     });
     bar.finish_and_clear();
-    let Sum { seeds, done, mut failures } = sum.into_inner().expect("never poisoned");
+    let ScenarioTotals { seeds, done, mut failures } = sum.into_inner().expect("never poisoned");
     failures.sort_by_key(|(seed, _)| *seed);
     let wall = began.elapsed().as_secs_f64();
     match json {
@@ -134,15 +140,15 @@ fn one(name: &str, scenario: &Options, options: &Sim, jobs: usize, json: bool) -
 fn save(plan: &Plan, dir: &Path) -> anyhow::Result<String> {
     std::fs::create_dir_all(dir).with_context(|| format!("make {}", dir.display()))?;
     let name = format!("cairn-sim-{}-{}", plan.scenario, plan.seed);
-    let path = keep(dir, &name, "json", &serde_json::to_string_pretty(plan)?)?;
+    let path = write_unique(dir, &name, "json", &serde_json::to_string_pretty(plan)?)?;
     let Err(failure) = run_plan(plan) else { bail!("a plan fails only sometimes: the simulator is broken") };
-    keep(dir, &name, "trace", &format!("{}\n{}\n", failure.trace.join("\n"), failure.what))?;
+    write_unique(dir, &name, "trace", &format!("{}\n{}\n", failure.trace.join("\n"), failure.what))?;
     Ok(format!("{} faults, {} writes each: {}", plan.faults.len(), plan.options.writes, path.display()))
 }
 
 /// Writes a text to NAME.ENDING. If that exists with another text, writes to NAME-2.ENDING instead, and so
 /// on.
-fn keep(dir: &Path, name: &str, ending: &str, text: &str) -> anyhow::Result<PathBuf> {
+fn write_unique(dir: &Path, name: &str, ending: &str, text: &str) -> anyhow::Result<PathBuf> {
     let mut path = dir.join(format!("{name}.{ending}"));
     for n in 2.. {
         if path.symlink_metadata().is_err() {
@@ -184,11 +190,11 @@ mod tests {
     #[test]
     fn plans_saved_by_earlier_runs_are_kept() {
         let dir = tempfile::tempdir().unwrap();
-        let keep = |text| keep(dir.path(), "plan", "json", text).unwrap();
+        let write_unique = |text| write_unique(dir.path(), "plan", "json", text).unwrap();
         for (text, name) in
             [("a", "plan.json"), ("b", "plan-2.json"), ("a", "plan.json"), ("c", "plan-3.json")]
         {
-            assert_eq!(keep(text), dir.path().join(name));
+            assert_eq!(write_unique(text), dir.path().join(name));
             assert_eq!(std::fs::read_to_string(dir.path().join(name)).unwrap(), text);
         }
     }

@@ -8,12 +8,14 @@ pub use restore::restore;
 
 use crate::support::failures::Failures;
 use crate::support::output::{format_bytes, print, printable};
-use crate::support::paths::{Target, ends, existing, in_directory, join, name_in_target, telling_of_made};
+use crate::support::paths::{
+    Target, existing_path, join, name_in_target, report_new_parents, sources_and_target, with_parent_hint,
+};
 use crate::transfer::free_space::{self, Size};
 use crate::transfer::parallel_files::ParallelFiles;
 use crate::transfer::{
-    CopyOptions, Present, copied_mode, count_files, list_source, make_directory, refuse_grown,
-    until_interrupted,
+    CopyOptions, ExistingEntries, copied_mode, ensure_same_length, format_file_counts, list_source,
+    make_directory, until_interrupted,
 };
 use anyhow::{Context, bail};
 use client::{Attr, Client, Copied, DirEntry, FileKind};
@@ -27,7 +29,7 @@ use std::time::Instant;
 
 /// What a copy keeps of its original, beside the contents.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Keep {
+pub enum Preserve {
     /// New files get the original's mode and modification time, and belong to the user who copies.
     ModeAndTime,
     /// Owner, mode, times, hard links and extended attributes.
@@ -40,20 +42,20 @@ pub enum Keep {
 pub async fn cp(
     client: Client,
     options: CopyOptions,
-    keep: Keep,
+    keep: Preserve,
     paths: &[OsString],
     json: bool,
 ) -> anyhow::Result<()> {
-    let (sources, to) = ends(&client, paths).await?;
+    let (sources, to) = sources_and_target(&client, paths).await?;
     let mut copier = Copier::new(client.clone(), options, keep);
     let all = async {
         for source in sources {
-            let done = copier.copy_named(source, &to).await;
+            let done = copier.copy_source(source, &to).await;
             copier.failures.ok_or_print(done)?;
         }
         copier.finish().await
     };
-    until_interrupted(telling_of_made(&client, &to.path, all)).await?;
+    until_interrupted(report_new_parents(&client, &to.path, all)).await?;
     copier.report(json)
 }
 
@@ -61,10 +63,10 @@ pub async fn cp(
 struct Copier {
     client: Client,
     options: CopyOptions,
-    keep: Keep,
+    keep: Preserve,
     /// The running copies. Each yields the source's id and the amount copied, or `None` if the target was up
     /// to date.
-    under_way: ParallelFiles<(FileId, Option<Copied>)>,
+    in_flight: ParallelFiles<(FileId, Option<Copied>)>,
     hard_links: HardLinks,
     /// The copied directories, with the original attributes that `finish` applies.
     directories: Vec<(Vec<u8>, Attr)>,
@@ -77,12 +79,12 @@ struct Copier {
 }
 
 impl Copier {
-    fn new(client: Client, options: CopyOptions, keep: Keep) -> Copier {
+    fn new(client: Client, options: CopyOptions, keep: Preserve) -> Copier {
         Copier {
             client,
             options,
             keep,
-            under_way: ParallelFiles::new(),
+            in_flight: ParallelFiles::new(),
             hard_links: HardLinks::default(),
             directories: vec![],
             began: Instant::now(),
@@ -94,11 +96,11 @@ impl Copier {
     }
 
     /// Copies a source of the command line.
-    async fn copy_named(&mut self, typed: &OsStr, to: &Target) -> anyhow::Result<()> {
+    async fn copy_source(&mut self, typed: &OsStr, to: &Target) -> anyhow::Result<()> {
         let client = &self.client;
-        let source = existing(client, typed).await?;
+        let source = existing_path(client, typed).await?;
         let attr = client.lookup(&source).await?;
-        let target = to.of(name_in_target(typed, &source), attr.kind == FileKind::Directory)?;
+        let target = to.path_for(name_in_target(typed, &source), attr.kind == FileKind::Directory)?;
         if target == source || client.lookup(&target).await.is_ok_and(|there| there.file == attr.file) {
             bail!("{} and {} are the same file", printable(&source), printable(&target));
         }
@@ -115,14 +117,14 @@ impl Copier {
             }
             _ => {}
         }
-        check_room(client, &source, &target).await?;
+        check_quota(client, &source, &target).await?;
         self.copy(source, attr, target).await
     }
 
     /// Copies a file or a tree. Hard links and directory attributes are left to `finish`.
     async fn copy(&mut self, from: Vec<u8>, attr: Attr, to: Vec<u8>) -> anyhow::Result<()> {
         if attr.kind == FileKind::Directory {
-            self.tree(from, to).await?;
+            self.copy_tree(from, to).await?;
         } else {
             let state = async |path| self.client.stat(path).await.ok().map(|at| (at.length, at.mtime_ns));
             let is_present = self.options.update
@@ -130,19 +132,22 @@ impl Copier {
                 && matches!((state(&from).await, state(&to).await), (Some(a), Some(b)) if a == b);
             self.begin_file(from, attr, to, is_present).await?;
         }
-        while let Some(file) = self.under_way.done().await {
+        while let Some(file) = self.in_flight.join_next().await {
             self.count(file)?;
         }
         Ok(())
     }
 
-    async fn tree(&mut self, from: Vec<u8>, to: Vec<u8>) -> anyhow::Result<()> {
+    async fn copy_tree(&mut self, from: Vec<u8>, to: Vec<u8>) -> anyhow::Result<()> {
         let (client, options, mut left) = (self.client.clone(), self.options, vec![(from, to)]);
         while let Some((from, to)) = left.pop() {
             let begun = self.failures.ok_or_print(begin_directory(&client, &from, &to, options).await)?;
             let Some((attr, entries, is_new)) = begun else { continue };
-            let present =
-                if is_new { Present::default() } else { Present::list(&client, &to, options).await };
+            let present = if is_new {
+                ExistingEntries::default()
+            } else {
+                ExistingEntries::list(&client, &to, options).await
+            };
             for DirEntry { name, known, .. } in entries {
                 let (from, to) = (join(&from, &name), join(&to, &name));
                 let Attr { kind, length, mtime_ns, target, .. } = &known.attr;
@@ -157,7 +162,7 @@ impl Copier {
                 };
                 self.begin_file(from, known.attr, to, is_present).await?;
             }
-            if is_new || self.keep != Keep::ModeAndTime {
+            if is_new || self.keep != Preserve::ModeAndTime {
                 self.directories.push((to, attr));
             }
         }
@@ -172,24 +177,24 @@ impl Copier {
         to: Vec<u8>,
         is_present: bool,
     ) -> anyhow::Result<()> {
-        if self.keep != Keep::ModeAndTime && self.hard_links.defers(&attr, &to) {
+        if self.keep != Preserve::ModeAndTime && self.hard_links.defer_if_seen(&attr, &to) {
             return Ok(());
         }
         if is_present {
             return self.count(Ok((attr.file, None)));
         }
-        while self.under_way.is_full()
-            && let Some(file) = self.under_way.done().await
+        while self.in_flight.is_full()
+            && let Some(file) = self.in_flight.join_next().await
         {
             self.count(file)?;
         }
         let (client, keep) = (self.client.clone(), self.keep);
-        self.under_way.begin(attr.length, async move {
-            if keep == Keep::Snapshot && !restore::prepare(&client, &attr, &to).await? {
+        self.in_flight.spawn(attr.length, async move {
+            if keep == Preserve::Snapshot && !restore::prepare(&client, &attr, &to).await? {
                 return Ok((attr.file, None));
             }
             let copied = copy_file(&client, &from, &attr, &to).await?;
-            if keep != Keep::ModeAndTime {
+            if keep != Preserve::ModeAndTime {
                 attributes::preserve(&client, &attr, &to).await?;
             }
             Ok((attr.file, Some(copied)))
@@ -228,9 +233,11 @@ impl Copier {
         }
         while let Some((dir, attr)) = self.directories.pop() {
             let done = match self.keep {
-                Keep::ModeAndTime => (self.client.set_attr(&dir, None, Some(attr.mtime_ns)).await)
+                Preserve::ModeAndTime => (self.client.set_attr(&dir, None, Some(attr.mtime_ns)).await)
                     .with_context(|| format!("set the time of {}", printable(&dir))),
-                Keep::Everything | Keep::Snapshot => attributes::preserve(&self.client, &attr, &dir).await,
+                Preserve::Everything | Preserve::Snapshot => {
+                    attributes::preserve(&self.client, &attr, &dir).await
+                }
             };
             self.failures.ok_or_print(done)?;
         }
@@ -246,7 +253,7 @@ impl Copier {
             );
         } else if std::io::stderr().is_terminal() {
             let (bytes, by_reference) = (format_bytes(bytes), format_bytes(by_reference));
-            let files = count_files(self.files, self.skipped);
+            let files = format_file_counts(self.files, self.skipped);
             eprintln!("{files}, {bytes}, of which {by_reference} by reference, in {secs:.1} s");
         }
         self.failures.end()
@@ -255,7 +262,7 @@ impl Copier {
 
 /// Checks quotas, which count a copy in full. Disk space is not checked, since most of the data is shared
 /// with the original.
-async fn check_room(client: &Client, from: &[u8], to: &[u8]) -> anyhow::Result<()> {
+async fn check_quota(client: &Client, from: &[u8], to: &[u8]) -> anyhow::Result<()> {
     let length = client.usage(from).await.map_or(0, |usage| usage.bytes);
     free_space::check(client, to, &printable(from), Size { length, data: 0 }).await
 }
@@ -264,16 +271,16 @@ async fn copy_file(client: &Client, from: &[u8], attr: &Attr, to: &[u8]) -> anyh
     match attr.kind {
         FileKind::File => {
             let began = Instant::now();
-            let copied = in_directory(client, to, client.copy(attr, to).await).await;
+            let copied = with_parent_hint(client, to, client.copy(attr, to).await).await;
             let copied = copied.with_context(|| format!("copy {}", printable(from)))?;
-            refuse_grown(client, attr, copied.bytes, began).await.with_context(|| printable(from))?;
+            ensure_same_length(client, attr, copied.bytes, began).await.with_context(|| printable(from))?;
             return Ok(copied);
         }
         FileKind::Symlink => client.symlink(to, &attr.target).await.with_context(|| printable(to))?,
         kind => {
             let mode = copied_mode(attr.mode, false);
             let make = || client.make_special(to.into(), kind, attr.device, mode, client.owner());
-            replacing(client, to, make).await?;
+            create_or_replace(client, to, make).await?;
         }
     }
     Ok(Copied::default())
@@ -285,12 +292,12 @@ async fn link(client: &Client, file: &[u8], to: &[u8]) -> anyhow::Result<bool> {
     if client.lookup(to).await.is_ok_and(|there| there.file == id) {
         return Ok(false);
     }
-    replacing(client, to, || client.link(file.into(), to.into())).await.map(|()| true)
+    create_or_replace(client, to, || client.link(file.into(), to.into())).await.map(|()| true)
 }
 
 /// Calls `make`, which fails if `path` exists. In that case, moves the existing entry to the trash and
 /// retries, unless it is a directory.
-async fn replacing<T, F>(client: &Client, path: &[u8], make: impl Fn() -> F) -> anyhow::Result<()>
+async fn create_or_replace<T, F>(client: &Client, path: &[u8], make: impl Fn() -> F) -> anyhow::Result<()>
 where
     F: Future<Output = client::Result<T>>,
 {
@@ -301,7 +308,7 @@ where
         client.unlink(path, false).await?;
         made = make().await.map(drop);
     }
-    in_directory(client, path, made).await
+    with_parent_hint(client, path, made).await
 }
 
 /// Lists a directory, and makes its copy. Returns whether that is new: an existing directory keeps its mode.

@@ -2,7 +2,7 @@
 //! complete.
 
 use crate::support::output::{eprint_line, printable_path};
-use crate::support::paths::LINKS_MAX;
+use crate::support::paths::SYMLINKS_MAX;
 use crate::transfer::SET_ID_BITS;
 use crate::transfer::sparse::data_ranges;
 use anyhow::{Context, bail};
@@ -75,27 +75,27 @@ pub fn dir_of(path: &Path) -> &Path {
 
 /// A file or link with a temporary name in the directory of its final one. It is removed unless it gets the
 /// final name.
-pub struct Partial {
+pub struct PartialFile {
     path: TempPath,
     to: PathBuf,
 }
 
-impl Partial {
+impl PartialFile {
     /// Calls `make` with an unused temporary name in the directory of `to`.
-    fn new<R>(to: &Path, make: impl FnMut(&Path) -> io::Result<R>) -> anyhow::Result<(Partial, R)> {
+    fn new<R>(to: &Path, make: impl FnMut(&Path) -> io::Result<R>) -> anyhow::Result<(PartialFile, R)> {
         let dir = dir_of(to);
         let made = tempfile::Builder::new().prefix(".cairn-get-").make_in(dir, make);
         let (made, path) = made.with_context(|| format!("make a file in {}", dir.display()))?.into_parts();
-        Ok((Partial { path, to: to.into() }, made))
+        Ok((PartialFile { path, to: to.into() }, made))
     }
 
     /// Creates an empty temporary file that only this user can read.
-    pub fn file(to: &Path) -> anyhow::Result<(Partial, File)> {
-        Partial::new(to, |path| OpenOptions::new().write(true).create_new(true).mode(0o600).open(path))
+    pub fn file(to: &Path) -> anyhow::Result<(PartialFile, File)> {
+        PartialFile::new(to, |path| OpenOptions::new().write(true).create_new(true).mode(0o600).open(path))
     }
 
-    pub fn link(target: &OsStr, to: &Path) -> anyhow::Result<Partial> {
-        Ok(Partial::new(to, |path| std::os::unix::fs::symlink(target, path))?.0)
+    pub fn link(target: &OsStr, to: &Path) -> anyhow::Result<PartialFile> {
+        Ok(PartialFile::new(to, |path| std::os::unix::fs::symlink(target, path))?.0)
     }
 
     pub fn path(&self) -> &Path {
@@ -218,7 +218,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let at = |name: &str| dir.path().join(name);
         let replace = |text: &str| {
-            let (partial, mut file) = Partial::file(&at("a")).unwrap();
+            let (partial, mut file) = PartialFile::file(&at("a")).unwrap();
             io::Write::write_all(&mut file, text.as_bytes()).unwrap();
             file.set_permissions(Permissions::from_mode(0o644)).unwrap();
             partial.replace(file).unwrap();
@@ -235,7 +235,7 @@ mod tests {
 
         // Where the new contents have holes, nothing of the old ones stays.
         std::fs::write(at("a"), vec![1; 5 << 20]).unwrap();
-        let (partial, file) = Partial::file(&at("a")).unwrap();
+        let (partial, file) = PartialFile::file(&at("a")).unwrap();
         file.set_len(4 << 20).unwrap();
         file.write_all_at(b"data", 2 << 20).unwrap();
         partial.replace(file).unwrap();
@@ -247,14 +247,14 @@ mod tests {
     fn an_abandoned_file_leaves_nothing() {
         let dir = tempfile::tempdir().unwrap();
         let to = dir.path().join("file");
-        drop(Partial::file(&to).unwrap());
-        drop(Partial::link("x".as_ref(), &to).unwrap());
+        drop(PartialFile::file(&to).unwrap());
+        drop(PartialFile::link("x".as_ref(), &to).unwrap());
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
-        assert!(Partial::file(&to).unwrap().0.rename_if_free().unwrap());
+        assert!(PartialFile::file(&to).unwrap().0.rename_if_free().unwrap());
         std::fs::write(&to, "kept").unwrap();
-        assert!(!Partial::file(&to).unwrap().0.rename_if_free().unwrap());
+        assert!(!PartialFile::file(&to).unwrap().0.rename_if_free().unwrap());
         assert_eq!(std::fs::read_to_string(&to).unwrap(), "kept");
-        Partial::file(&to).unwrap().0.rename().unwrap();
+        PartialFile::file(&to).unwrap().0.rename().unwrap();
         assert_eq!(std::fs::read_to_string(&to).unwrap(), "");
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
     }

@@ -10,7 +10,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 /// Smaller copies are not checked, since the check would take longer than the copy.
-const CHECKED_BYTES: u64 = 1024 * 1024;
+const CHECKED_BYTES_MIN: u64 = 1024 * 1024;
 /// The unit of `st_blocks`, in bytes.
 const BLOCK_BYTES: u64 = 512;
 
@@ -53,7 +53,7 @@ pub fn size_of(path: &Path) -> Size {
 
 /// Refuses to copy `what` to a path if a quota or the disks have no space for it.
 pub async fn check(client: &Client, to: &[u8], what: &str, size: Size) -> anyhow::Result<()> {
-    if size.length < CHECKED_BYTES {
+    if size.length < CHECKED_BYTES_MIN {
         return Ok(());
     }
     let above = std::iter::successors(Some(to), |at| (*at != b"/").then(|| parent(at)));
@@ -80,7 +80,7 @@ pub async fn check(client: &Client, to: &[u8], what: &str, size: Size) -> anyhow
     let is_of_quota = usages.iter().any(|(_, usage)| usage.quota.bytes == Some(space.total));
     let is_of_disks = space.total > 0 && space.free < least && !is_of_quota;
     if is_of_disks
-        && is_short(space, replaced, size.data)
+        && lacks_space(space, replaced, size.data)
         && (size.data > space.total || !client.frees_space().await)
     {
         refuse(b"the cluster", space.free, what, size.data)?;
@@ -90,7 +90,7 @@ pub async fn check(client: &Client, to: &[u8], what: &str, size: Size) -> anyhow
 
 /// Whether `data` bytes exceed the free space. The `replaced` bytes at the target count as free, since they
 /// are skipped or reclaimed on demand.
-fn is_short(space: Space, replaced: u64, data: u64) -> bool {
+fn lacks_space(space: Space, replaced: u64, data: u64) -> bool {
     data > space.free.saturating_add(replaced)
 }
 
@@ -106,8 +106,8 @@ mod tests {
     #[test]
     fn an_interrupted_upload_can_continue() {
         let space = Space { total: 1100, free: 500 };
-        assert!(!is_short(space, 500, 600));
-        assert!(is_short(space, 0, 600));
+        assert!(!lacks_space(space, 500, 600));
+        assert!(lacks_space(space, 0, 600));
     }
 
     #[test]

@@ -1,14 +1,14 @@
 //! `get`: fetches files and trees from the cluster. A local file gets its name when it is complete.
 
-use crate::support::output::{printable, printable_path, tell_of_made};
+use crate::support::output::{print_created_dirs, printable, printable_path};
 use crate::support::paths::{
-    existing, follow, follow_link, is_stdout, join, name_in_target, names_directory,
+    existing_path, follow, follow_link, is_stdout, join, name_in_target, names_directory,
 };
-use crate::transfer::destination::{Destination, Partial, dir_of, find_destination};
+use crate::transfer::destination::{Destination, PartialFile, dir_of, find_destination};
 use crate::transfer::parallel_files::ParallelFiles;
 use crate::transfer::self_copy;
 use crate::transfer::{
-    CopyOptions, TransferProgress, copied_mode, list_source, refuse_grown, until_interrupted,
+    CopyOptions, TransferProgress, copied_mode, ensure_same_length, list_source, until_interrupted,
 };
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
@@ -36,7 +36,7 @@ enum Target {
     Stdout,
     Path(PathBuf),
     /// A local directory that exists.
-    Into(PathBuf),
+    Directory(PathBuf),
 }
 
 impl Target {
@@ -44,7 +44,7 @@ impl Target {
         let path = PathBuf::from(typed);
         match () {
             _ if is_stdout(typed) => Target::Stdout,
-            _ if path.is_dir() => Target::Into(path),
+            _ if path.is_dir() => Target::Directory(path),
             _ => Target::Path(path),
         }
     }
@@ -64,8 +64,8 @@ pub async fn get(client: Client, options: CopyOptions, paths: &[OsString], json:
     }
     let mut total = TransferProgress::new();
     let all = async {
-        if let Some(bytes) = bytes_of(&client, sources).await {
-            total.expect(bytes);
+        if let Some(bytes) = total_bytes(&client, sources).await {
+            total.set_total_bytes(bytes);
         }
         for source in sources {
             let done = get_source(&client, source, &target, options, &mut total).await;
@@ -74,11 +74,11 @@ pub async fn get(client: Client, options: CopyOptions, paths: &[OsString], json:
         anyhow::Ok(())
     };
     until_interrupted(all).await?;
-    total.done(json, matches!(target, Target::Stdout))
+    total.finish(json, matches!(target, Target::Stdout))
 }
 
 /// The total size of the sources. `None` if the masters do not report it, as for a `.snapshot` directory.
-async fn bytes_of(client: &Client, sources: &[OsString]) -> Option<u64> {
+async fn total_bytes(client: &Client, sources: &[OsString]) -> Option<u64> {
     let mut bytes = 0u64;
     for source in sources {
         let (path, attr) = follow(client, source).await.ok()?;
@@ -92,7 +92,7 @@ async fn bytes_of(client: &Client, sources: &[OsString]) -> Option<u64> {
 
 /// Whether the error means a dangling symbolic link, such as a link out of the cluster. False if the masters
 /// did not reply.
-fn leads_nowhere(error: &anyhow::Error) -> bool {
+fn is_dangling_link(error: &anyhow::Error) -> bool {
     let code = error.downcast_ref::<client::Error>().map(client::Error::code);
     code.is_none_or(|code| matches!(code, Some(Code::NotFound | Code::NotADirectory | Code::BadName)))
 }
@@ -106,14 +106,14 @@ async fn get_source(
     options: CopyOptions,
     total: &mut TransferProgress,
 ) -> anyhow::Result<()> {
-    let named_path = existing(client, source).await?;
+    let named_path = existing_path(client, source).await?;
     let named_attr = client.lookup(&named_path).await?;
     let is_link = named_attr.kind == FileKind::Symlink && !matches!(target, Target::Stdout);
     let (from, attr) = match follow_link(client, named_path.clone(), named_attr.clone()).await {
         Ok((_, attr)) if is_link && (options.recursive || attr.kind != FileKind::File) => {
             (named_path, named_attr)
         }
-        Err(e) if is_link && leads_nowhere(&e) => (named_path, named_attr),
+        Err(e) if is_link && is_dangling_link(&e) => (named_path, named_attr),
         found => found?,
     };
     let directory = attr.kind == FileKind::Directory;
@@ -131,8 +131,8 @@ async fn get_source(
             let bytes = write_stdout(client, attr, &total.bar).await;
             return total.count(bytes.with_context(|| format!("fetch {}", printable(&from))));
         }
-        Target::Into(dir) if !name.is_empty() => dir.join(OsStr::from_bytes(name)),
-        Target::Into(dir) => dir.clone(),
+        Target::Directory(dir) if !name.is_empty() => dir.join(OsStr::from_bytes(name)),
+        Target::Directory(dir) => dir.clone(),
         Target::Path(path) if !directory && names_directory(path.as_os_str()) => {
             bail!("{}: no such directory", printable_path(path))
         }
@@ -147,7 +147,7 @@ async fn get_source(
         return total.count(get_entry(client, attr, &to, total.bar.clone()).await.with_context(about));
     }
     let place = find_destination(&to, true).with_context(about)?;
-    if options.update && client.stat(&from).await.is_ok_and(|exact| is_there(&place, &exact)) {
+    if options.update && client.stat(&from).await.is_ok_and(|exact| is_up_to_date(&place, &exact)) {
         total.skip(attr.length);
         return Ok(());
     }
@@ -169,9 +169,9 @@ async fn get_tree(
 ) -> anyhow::Result<()> {
     let mut dirs = vec![(from, attr, to.to_path_buf())];
     let mut made = vec![];
-    let mut under_way = ParallelFiles::new();
+    let mut in_flight = ParallelFiles::new();
     while let Some((from, attr, to)) = dirs.pop() {
-        let is_new = make_local(&to).with_context(|| format!("make {}", printable_path(&to)));
+        let is_new = make_local_dir(&to).with_context(|| format!("make {}", printable_path(&to)));
         let Some(is_new) = total.failures.ok_or_print(is_new)? else { continue };
         let listing =
             list_source(client, &from, options).await.with_context(|| format!("list {}", printable(&from)));
@@ -183,14 +183,16 @@ async fn get_tree(
                 continue;
             }
             let has_length = !entry.known.lacks_length();
-            if options.update && has_length && is_there(&Destination::File(local.clone()), &entry.known.attr)
+            if options.update
+                && has_length
+                && is_up_to_date(&Destination::File(local.clone()), &entry.known.attr)
             {
                 total.skip(entry.known.attr.length);
                 continue;
             }
-            total.wait_for_slot(&mut under_way).await?;
+            total.wait_for_slot(&mut in_flight).await?;
             let (client, bar) = (client.clone(), total.bar.clone());
-            under_way.begin(entry.known.attr.length, async move {
+            in_flight.spawn(entry.known.attr.length, async move {
                 let about = || format!("fetch {} to {}", printable(&full), printable_path(&local));
                 get_entry(&client, entry.known.attr, &local, bar).await.with_context(about)
             });
@@ -199,7 +201,7 @@ async fn get_tree(
             made.push((to, attr));
         }
     }
-    total.all(&mut under_way).await?;
+    total.wait_for_all(&mut in_flight).await?;
     // Set directory attributes last, since each file fetched into a directory changes the directory's times.
     for (dir, attr) in made.into_iter().rev() {
         let done = File::open(&dir).and_then(|open| keep_attributes(&open, &attr));
@@ -211,7 +213,7 @@ async fn get_tree(
 
 /// Makes a local directory, with missing ones above it. Returns whether it is new. Until it has its mode, only this
 /// user can read what is in it.
-fn make_local(dir: &Path) -> std::io::Result<bool> {
+fn make_local_dir(dir: &Path) -> std::io::Result<bool> {
     if dir.is_dir() {
         return Ok(false);
     }
@@ -220,12 +222,12 @@ fn make_local(dir: &Path) -> std::io::Result<bool> {
     let mut missing: Vec<String> = above.ancestors().take_while(is_missing).map(printable_path).collect();
     missing.reverse();
     std::fs::create_dir_all(above)?;
-    tell_of_made(&missing);
+    print_created_dirs(&missing);
     std::fs::DirBuilder::new().mode(0o700).create(dir).map(|()| true)
 }
 
 /// Whether a local file has the same length and modification time.
-fn is_there(place: &Destination, attr: &Attr) -> bool {
+fn is_up_to_date(place: &Destination, attr: &Attr) -> bool {
     let Destination::File(at) = place else { return false };
     match at.symlink_metadata() {
         Ok(there) if there.is_symlink() => {
@@ -244,7 +246,7 @@ async fn get_entry(client: &Client, attr: Attr, to: &Path, bar: ProgressBar) -> 
     let place = find_destination(to, false)?;
     match (attr.kind, place) {
         (FileKind::Symlink, Destination::File(to)) => {
-            Partial::link(OsStr::from_bytes(&attr.target), &to)?.rename()?;
+            PartialFile::link(OsStr::from_bytes(&attr.target), &to)?.rename()?;
             Ok(0)
         }
         (FileKind::Symlink, Destination::Stream(_)) => {
@@ -265,7 +267,7 @@ async fn get_file(client: &Client, attr: Attr, place: Destination, bar: Progress
             return copy_range(&file, 0..file.len(), open, &bar).await;
         }
     };
-    let (partial, local) = Partial::file(&to)?;
+    let (partial, local) = PartialFile::file(&to)?;
     local.set_len(file.len())?;
     let mut at = 0;
     for range in file.data_ranges() {
@@ -278,7 +280,7 @@ async fn get_file(client: &Client, attr: Attr, place: Destination, bar: Progress
     bar.inc(file.len() - at);
     keep_attributes(&local, &attr)?;
     tokio::task::spawn_blocking(move || partial.replace(local)).await??;
-    refuse_grown(client, &attr, file.len(), began).await?;
+    ensure_same_length(client, &attr, file.len(), began).await?;
     Ok(file.len())
 }
 

@@ -7,7 +7,7 @@ use tokio::task::JoinSet;
 const FILES_MAX: usize = 16;
 /// A higher limit for small files, which gain from overlapping their disk waits. Applies while the files in
 /// progress total at most `SMALL_BYTES`.
-const SMALL_MAX: usize = 64;
+const SMALL_FILES_MAX: usize = 64;
 const SMALL_BYTES: u64 = 16 * 1024 * 1024;
 
 /// Files of a tree that are in progress, and their results.
@@ -25,17 +25,17 @@ impl<T: Send + 'static> ParallelFiles<T> {
     /// Whether a file must be finished before the next one can start.
     pub fn is_full(&self) -> bool {
         let files = self.tasks.len();
-        files >= SMALL_MAX || files >= FILES_MAX && self.bytes > SMALL_BYTES
+        files >= SMALL_FILES_MAX || files >= FILES_MAX && self.bytes > SMALL_BYTES
     }
 
     /// Spawns the transfer of a file of `bytes` bytes.
-    pub fn begin(&mut self, bytes: u64, file: impl Future<Output = anyhow::Result<T>> + Send + 'static) {
+    pub fn spawn(&mut self, bytes: u64, file: impl Future<Output = anyhow::Result<T>> + Send + 'static) {
         self.bytes += bytes;
         self.tasks.spawn(async move { (bytes, file.await) });
     }
 
     /// The result of the next file that is finished; none if no file is in progress.
-    pub async fn done(&mut self) -> Option<anyhow::Result<T>> {
+    pub async fn join_next(&mut self) -> Option<anyhow::Result<T>> {
         let (bytes, done) = match self.tasks.join_next().await? {
             Ok(done) => done,
             Err(panic) => return Some(Err(panic.into())),

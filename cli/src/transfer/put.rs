@@ -1,13 +1,13 @@
 //! `put`: stores local files and trees in the cluster.
 
 use crate::support::output::{notice, now_ns, printable, printable_path};
-use crate::support::paths::{Target, ends, join, name_in_target, telling_of_made};
+use crate::support::paths::{Target, join, name_in_target, report_new_parents, sources_and_target};
 use crate::transfer::free_space::{self, Size, size_of};
 use crate::transfer::parallel_files::ParallelFiles;
 use crate::transfer::self_copy;
 use crate::transfer::sparse::data_ranges;
 use crate::transfer::{
-    CopyOptions, Present, TransferProgress, copied_mode, make_directory, until_interrupted,
+    CopyOptions, ExistingEntries, TransferProgress, copied_mode, make_directory, until_interrupted,
 };
 use anyhow::{Context, bail, ensure};
 use bytes::{Bytes, BytesMut};
@@ -30,11 +30,11 @@ const STREAM_MODE: u32 = 0o644;
 const STDIN: &str = "/dev/stdin";
 
 pub async fn put(client: Client, options: CopyOptions, paths: &[OsString], json: bool) -> anyhow::Result<()> {
-    let (sources, to) = ends(&client, paths).await?;
+    let (sources, to) = sources_and_target(&client, paths).await?;
     let sizes: Vec<Option<Size>> = sources.iter().map(|source| local_size(source, options)).collect();
     let mut total = TransferProgress::new();
     if let Some(sizes) = sizes.iter().copied().collect::<Option<Vec<Size>>>() {
-        total.expect(sizes.iter().map(|size| size.length).sum());
+        total.set_total_bytes(sizes.iter().map(|size| size.length).sum());
     }
     let all = async {
         for (source, size) in sources.iter().zip(sizes) {
@@ -43,8 +43,8 @@ pub async fn put(client: Client, options: CopyOptions, paths: &[OsString], json:
         }
         anyhow::Ok(())
     };
-    until_interrupted(telling_of_made(&client, &to.path, all)).await?;
-    total.done(json, false)
+    until_interrupted(report_new_parents(&client, &to.path, all)).await?;
+    total.finish(json, false)
 }
 
 /// The size of a source. `None` for a stream, whose size is unknown in advance.
@@ -74,14 +74,14 @@ async fn put_source(
         if source == "-" && to.is_directory {
             bail!("{}: it is a directory; standard input needs a file's name", printable(&to.path));
         }
-        let (target, bar) = (to.of(b"stdin", false)?, total.bar.clone());
-        let read = |send: Blocks| _ = read_blocks(&mut std::io::stdin(), u64::MAX, &send);
+        let (target, bar) = (to.path_for(b"stdin", false)?, total.bar.clone());
+        let read = |send: BlockSender| _ = read_blocks(&mut std::io::stdin(), u64::MAX, &send);
         let bytes = put_blocks(client, read, &target, STREAM_MODE, now_ns(), bar).await;
         return total.count(bytes.context("store standard input"));
     }
     let local = Path::new(source);
     let meta = std::fs::metadata(local).with_context(|| format!("read {}", printable_path(local)))?;
-    let target = to.of(&name_of(source), meta.is_dir())?;
+    let target = to.path_for(&name_of(source), meta.is_dir())?;
     if meta.is_dir() {
         ensure!(options.recursive, "{}: is a directory; -r stores directories", printable_path(local));
         self_copy::refuse_put(client, local, &target).await?;
@@ -115,11 +115,15 @@ async fn put_tree(
 ) -> anyhow::Result<()> {
     let mut dirs = vec![(root.to_path_buf(), to.to_vec())];
     let mut made = vec![];
-    let mut under_way = ParallelFiles::new();
+    let mut in_flight = ParallelFiles::new();
     while let Some((dir, to)) = dirs.pop() {
         let begun = total.failures.ok_or_print(begin_directory(client, &dir, &to).await)?;
         let Some((listing, is_new)) = begun else { continue };
-        let present = if is_new { Present::default() } else { Present::list(client, &to, options).await };
+        let present = if is_new {
+            ExistingEntries::default()
+        } else {
+            ExistingEntries::list(client, &to, options).await
+        };
         for entry in listing {
             let entry = entry.with_context(|| format!("read {}", printable_path(&dir)));
             let Some(entry) = total.failures.ok_or_print(entry)? else { break };
@@ -150,9 +154,9 @@ async fn put_tree(
                 total.skip(0);
                 continue;
             }
-            total.wait_for_slot(&mut under_way).await?;
+            total.wait_for_slot(&mut in_flight).await?;
             let (client, bar) = (client.clone(), total.bar.clone());
-            under_way.begin(meta.len(), async move {
+            in_flight.spawn(meta.len(), async move {
                 match meta.is_symlink() {
                     true => put_link(&client, &local, &target).await,
                     false => put_file(&client, &local, &target, bar).await,
@@ -163,7 +167,7 @@ async fn put_tree(
             made.push((dir, to));
         }
     }
-    total.all(&mut under_way).await?;
+    total.wait_for_all(&mut in_flight).await?;
     // Set directory times last, since each file stored in a directory changes the directory's times.
     for (dir, to) in made.into_iter().rev() {
         total.failures.ok_or_print(end_directory(client, &dir, &to).await)?;
@@ -206,7 +210,7 @@ async fn put_file(client: &Client, local: &Path, to: &[u8], bar: ProgressBar) ->
     let file = File::open(local).with_context(about)?;
     let meta = file.metadata().with_context(about)?;
     if !meta.is_file() {
-        let read = move |send: Blocks| _ = read_blocks(&mut &file, u64::MAX, &send);
+        let read = move |send: BlockSender| _ = read_blocks(&mut &file, u64::MAX, &send);
         return put_blocks(client, read, to, STREAM_MODE, now_ns(), bar).await.with_context(about);
     }
     let again = file.try_clone().with_context(about)?;
@@ -228,12 +232,12 @@ enum Block {
     Hole(u64),
 }
 
-type Blocks = mpsc::Sender<std::io::Result<Block>>;
+type BlockSender = mpsc::Sender<std::io::Result<Block>>;
 
 /// Stores what `read` sends from a thread of its own. The file gets its name when all data is durable.
 async fn put_blocks(
     client: &Client,
-    read: impl FnOnce(Blocks) + Send + 'static,
+    read: impl FnOnce(BlockSender) + Send + 'static,
     to: &[u8],
     mode: u32,
     mtime_ns: i64,
@@ -261,7 +265,7 @@ async fn put_blocks(
 }
 
 /// Sends the data and holes of a regular file, and what is appended to it meanwhile.
-fn read_file(mut file: File, len: u64, send: &Blocks) {
+fn read_file(mut file: File, len: u64, send: &BlockSender) {
     let ranges = data_ranges(&file, len);
     let mut at = 0;
     for range in ranges {
@@ -287,7 +291,7 @@ fn read_file(mut file: File, len: u64, send: &Blocks) {
 }
 
 /// Sends all data of `reader` in blocks; `len` is a size hint. Returns `false` if reading or sending failed.
-fn read_blocks(reader: &mut impl Read, len: u64, send: &Blocks) -> bool {
+fn read_blocks(reader: &mut impl Read, len: u64, send: &BlockSender) -> bool {
     // Read one byte more than expected, so that a short first block reveals the end of the file.
     let mut size = len.saturating_add(1).min(WRITE_BYTES_MAX as u64) as usize;
     loop {

@@ -1,7 +1,7 @@
 //! The audit of an erasure-coded chunk. Each store verifies its strip's checksums, and the parity must match
 //! the data.
 
-use super::{Compared, Comparison, Places, ReadThrottle};
+use super::{ComparedChunk, Comparison, ReadThrottle, StoreLocations};
 use crate::admin::strips::strip_bytes;
 use crate::support::output::{print_as, printable};
 use bytes::Bytes;
@@ -26,9 +26,9 @@ pub(super) struct WrongParity {
 
 /// Whether the rebuild of a wrong strip has started.
 #[derive(Clone, Copy)]
-pub(super) enum Mending {
+pub(super) enum RebuildStatus {
     /// No rebuild was requested.
-    NotAsked,
+    NotRequested,
     /// The masters are busy with other rebuilds.
     Postponed,
     /// The masters are rebuilding the strip on this store.
@@ -38,34 +38,34 @@ pub(super) enum Mending {
 impl WrongParity {
     /// Requests the rebuild of one wrong strip. This changes the chunk's epoch, so further strips must wait
     /// for the next audit. The rebuilt strip must match the checksum recorded when the chunk was encoded.
-    pub async fn mend(&self, client: &Client) -> Result<Mending, Error> {
-        let Some(store) = self.wrong.first().copied() else { return Ok(Mending::NotAsked) };
+    pub async fn request_rebuild(&self, client: &Client) -> Result<RebuildStatus, Error> {
+        let Some(store) = self.wrong.first().copied() else { return Ok(RebuildStatus::NotRequested) };
         match client.condemn(self.config.handle, self.config.epoch, store).await {
-            Err(error) if error.code() == Some(Code::Busy) => Ok(Mending::Postponed),
-            done => done.map(|()| Mending::Begun(store)),
+            Err(error) if error.code() == Some(Code::Busy) => Ok(RebuildStatus::Postponed),
+            done => done.map(|()| RebuildStatus::Begun(store)),
         }
     }
 
-    pub fn tell(&self, path: &[u8], places: &Places, mending: Mending, json: bool) {
+    pub fn print(&self, path: &[u8], places: &StoreLocations, rebuild: RebuildStatus, json: bool) {
         let (path, handle, at) = (printable(path), self.config.handle, self.at);
         let wrong = places.list(&self.wrong);
-        let verdict = match mending {
-            Mending::Begun(store) => {
+        let verdict = match rebuild {
+            RebuildStatus::Begun(store) => {
                 format!("the strip on {} is wrong, and is rebuilt", places.list(&[store]))
             }
-            Mending::Postponed => format!(
+            RebuildStatus::Postponed => format!(
                 "the strip on {wrong} is wrong, but other rebuilds come first: audit this file again with --repair"
             ),
-            Mending::NotAsked if self.wrong.is_empty() => {
+            RebuildStatus::NotRequested if self.wrong.is_empty() => {
                 "several strips are wrong in one block: the scrub finds them, and Cairn then rebuilds them"
                     .into()
             }
-            Mending::NotAsked => format!("the strip on {wrong} is wrong: --repair rebuilds it"),
+            RebuildStatus::NotRequested => format!("the strip on {wrong} is wrong: --repair rebuilds it"),
         };
         let text =
             format!("{path}: the strips of {handle} disagree, first at byte {at} of the strips\n  {verdict}");
         let ids = |stores: &[StoreId]| stores.iter().map(|store| store.0).collect::<Vec<_>>();
-        let made_anew = if let Mending::Begun(store) = mending { Some(store.0) } else { None };
+        let made_anew = if let RebuildStatus::Begun(store) = rebuild { Some(store.0) } else { None };
         let object = json!({"path": path, "handle": handle.to_string(), "at": at, "parity": ids(&self.stores),
             "wrong": ids(&self.wrong), "made_anew": made_anew});
         print_as(json, &object, text);
@@ -78,7 +78,7 @@ pub(super) async fn check_once(
     client: &Client,
     code: ErasureCode,
     config: &ChunkConfig,
-    pace: &ReadThrottle,
+    throttle: &ReadThrottle,
 ) -> Result<Comparison, Error> {
     // Query all stores, because a store that has lost its strip does not know the chunk's length.
     let views = config.members.iter().map(|store| Box::pin(client.replica(config, *store)));
@@ -87,7 +87,7 @@ pub(super) async fn check_once(
     let mut damaged = vec![];
     for at in (0..strip_bytes).step_by(PIECE_BYTES_MAX) {
         let len = (strip_bytes - at).min(PIECE_BYTES_MAX as u64);
-        pace.pass(len * code.strips() as u64).await;
+        throttle.acquire(len * code.strips() as u64).await;
         let reads = config.members.iter().map(|store| client.read_strip(config, *store, at, len as u32));
         let reads = join_all(reads).await;
         damaged = stores_where(config, |position| {
@@ -110,9 +110,16 @@ pub(super) async fn check_once(
             return Ok(Comparison::WrongParity(WrongParity { config: config.clone(), at, stores, wrong }));
         }
     }
-    let (handle, sound) = (config.handle, code.strips() - damaged.len());
+    let (handle, intact_count) = (config.handle, code.strips() - damaged.len());
     let bytes = if damaged.is_empty() { view.length } else { 0 };
-    Ok(Comparison::Done(Compared { handle, bytes, is_coded: true, damaged, sound, difference: None }))
+    Ok(Comparison::Done(ComparedChunk {
+        handle,
+        bytes,
+        is_coded: true,
+        damaged,
+        intact_count,
+        difference: None,
+    }))
 }
 
 /// The stores of the strips whose position meets a condition.

@@ -9,20 +9,20 @@ use std::collections::HashSet;
 
 /// Sort key of a path in the audit's order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Place {
+struct PathOrder {
     is_in_snapshot: bool,
     names: Vec<Vec<u8>>,
 }
 
-impl Place {
-    fn of(path: &[u8]) -> Place {
+impl PathOrder {
+    fn of(path: &[u8]) -> PathOrder {
         let names: Vec<_> =
             path.split(|b| *b == b'/').filter(|name| !name.is_empty()).map(<[u8]>::to_vec).collect();
-        Place { is_in_snapshot: names.iter().any(|name| name == SNAPSHOT_DIR), names }
+        PathOrder { is_in_snapshot: names.iter().any(|name| name == SNAPSHOT_DIR), names }
     }
 
     /// Whether this path equals `other` or is an ancestor of it.
-    fn leads_to(&self, other: &Place) -> bool {
+    fn is_prefix_of(&self, other: &PathOrder) -> bool {
         self.is_in_snapshot == other.is_in_snapshot && other.names.starts_with(&self.names)
     }
 }
@@ -36,7 +36,7 @@ pub(super) struct AuditedFile {
 /// Iterates over the files that remain to be audited.
 pub(super) struct Files<'a> {
     client: &'a Client,
-    from: Place,
+    from: PathOrder,
     /// Stack of the entries still to visit.
     entries: Vec<(Vec<u8>, Attr)>,
     /// Stack of the snapshot paths to visit after `entries`.
@@ -50,22 +50,24 @@ impl<'a> Files<'a> {
     /// The files below `root`, without those before the path `from`.
     pub async fn below(client: &'a Client, root: &[u8], from: Option<&[u8]>) -> Result<Files<'a>, Error> {
         let entries = vec![(root.to_vec(), client.lookup(root).await?)];
-        let (root, mut snapshots) = (Place::of(root), vec![]);
+        let (root, mut snapshots) = (PathOrder::of(root), vec![]);
         if !root.is_in_snapshot {
             for snapshot in client.snapshots().await? {
-                let (of, top) =
-                    (Place::of(&snapshot.path), join(&join(&snapshot.path, SNAPSHOT_DIR), &snapshot.name));
-                if root.leads_to(&of) {
+                let (of, top) = (
+                    PathOrder::of(&snapshot.path),
+                    join(&join(&snapshot.path, SNAPSHOT_DIR), &snapshot.name),
+                );
+                if root.is_prefix_of(&of) {
                     snapshots.push(top);
-                } else if of.leads_to(&root) {
+                } else if of.is_prefix_of(&root) {
                     snapshots
                         .push(root.names[of.names.len()..].iter().fold(top, |path, name| join(&path, name)));
                 }
             }
         }
-        snapshots.sort_by_cached_key(|path| std::cmp::Reverse(Place::of(path)));
+        snapshots.sort_by_cached_key(|path| std::cmp::Reverse(PathOrder::of(path)));
         let seen = (root.is_in_snapshot || !snapshots.is_empty()).then(HashSet::new);
-        Ok(Files { client, from: from.map(Place::of).unwrap_or_default(), entries, snapshots, seen })
+        Ok(Files { client, from: from.map(PathOrder::of).unwrap_or_default(), entries, snapshots, seen })
     }
 
     /// Returns the next file. Skips files in snapshots whose chunks have all been visited.
@@ -93,8 +95,8 @@ impl<'a> Files<'a> {
     }
 
     async fn visit(&mut self, path: Vec<u8>, attr: &Attr) -> Result<Option<AuditedFile>, Error> {
-        let place = Place::of(&path);
-        if attr.kind == FileKind::Directory && (place >= self.from || place.leads_to(&self.from)) {
+        let place = PathOrder::of(&path);
+        if attr.kind == FileKind::Directory && (place >= self.from || place.is_prefix_of(&self.from)) {
             let entries = self.client.list(&path).await?.into_iter().rev();
             self.entries.extend(entries.map(|entry| (join(&path, &entry.name), entry.attr)));
         }

@@ -9,13 +9,13 @@ use std::time::Duration;
 /// Locked memory that the kernel may count for the io_uring of one store, in bytes.
 const RING_BYTES: u64 = 128 * 1024;
 /// A disk cannot make a write durable faster than this.
-const TOO_FAST: Duration = Duration::from_micros(5);
+const PLAUSIBLE_FLUSH_MIN: Duration = Duration::from_micros(5);
 /// A disk that usually takes longer than this for a small write is a hard disk, or has no power-loss protection.
-const SLOW: Duration = Duration::from_millis(5);
+const SLOW_FLUSH: Duration = Duration::from_millis(5);
 /// Space that a master needs at least, in bytes.
 const MASTER_BYTES_MIN: u64 = 1 << 30;
 /// Smaller differences between clocks are ignored, in nanoseconds.
-const CLOCK_OFF_NS: i64 = 1_000_000_000;
+const CLOCK_SKEW_NS_MAX: i64 = 1_000_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
@@ -191,7 +191,7 @@ impl WriteTimes {
     }
 }
 
-pub fn writes(role: Role, times: &WriteTimes) -> Finding {
+pub fn write_latency(role: Role, times: &WriteTimes) -> Finding {
     let (p50, p99) = (times.percentile(50), times.percentile(99));
     let ms = |time: Duration| time.as_secs_f64() * 1000.0;
     let count = times.sorted.len();
@@ -203,13 +203,13 @@ pub fn writes(role: Role, times: &WriteTimes) -> Finding {
             Level::Error,
             "Cairn avoids disks that are this slow: stop other programs that write to it, or replace it",
         )
-    } else if p50 < TOO_FAST {
+    } else if p50 < PLAUSIBLE_FLUSH_MIN {
         (
             Level::Warning,
             "no disk is this fast, so a power failure could delete acknowledged data: look for a layer that ignores \
              flushes",
         )
-    } else if role == Role::Master && p50 > SLOW {
+    } else if role == Role::Master && p50 > SLOW_FLUSH {
         (Level::Warning, "each change of metadata waits for this disk: use an SSD")
     } else {
         (Level::Ok, "")
@@ -238,7 +238,7 @@ pub fn space(role: Role, free: u64, total: u64) -> Finding {
 /// `theirs` is the master's time in the reply, all in nanoseconds since 1970.
 pub fn clock(before: i64, after: i64, theirs: i64) -> Finding {
     let behind = if theirs < before { before - theirs } else { (after - theirs).min(0) };
-    if behind.abs() < CLOCK_OFF_NS {
+    if behind.abs() < CLOCK_SKEW_NS_MAX {
         return Finding::ok("clock", "the same as here");
     }
     let seconds = behind.abs() as f64 / 1e9;
@@ -265,7 +265,7 @@ pub fn port(refused: Option<&std::io::Error>) -> Finding {
 }
 
 /// Rates the result of binding the address of a local server.
-pub fn own_port(refused: Option<&std::io::Error>) -> Finding {
+pub fn listen_port(refused: Option<&std::io::Error>) -> Finding {
     match refused {
         None => Finding::ok("own port", "free"),
         Some(error) if error.kind() == ErrorKind::AddrInUse => {
@@ -280,7 +280,7 @@ pub fn own_port(refused: Option<&std::io::Error>) -> Finding {
     }
 }
 
-pub fn frames(probe: &client::Probe) -> Finding {
+pub fn large_frames(probe: &client::Probe) -> Finding {
     match probe {
         client::Probe::Arrived => Finding::ok("network", "frames of 256 KiB arrive"),
         client::Probe::Lost(error) => Finding::error(
@@ -365,21 +365,21 @@ mod tests {
         fast.push(500);
         hard_disk.push(20);
         assert_eq!(
-            level(writes(Role::Master, &times(&fast))),
+            level(write_latency(Role::Master, &times(&fast))),
             Level::Ok,
             "one slow write of 200 is no problem"
         );
-        assert_eq!(level(writes(Role::Master, &times(&hard_disk))), Level::Warning);
-        assert_eq!(level(writes(Role::Chunkserver, &times(&hard_disk))), Level::Ok);
+        assert_eq!(level(write_latency(Role::Master, &times(&hard_disk))), Level::Warning);
+        assert_eq!(level(write_latency(Role::Chunkserver, &times(&hard_disk))), Level::Ok);
         fast.extend([500, 500]);
-        assert_eq!(level(writes(Role::Chunkserver, &times(&fast))), Level::Error);
+        assert_eq!(level(write_latency(Role::Chunkserver, &times(&fast))), Level::Error);
         assert_eq!(
-            level(writes(Role::Chunkserver, &times(&[0; 200]))),
+            level(write_latency(Role::Chunkserver, &times(&[0; 200]))),
             Level::Warning,
             "flushes are ignored"
         );
-        assert_eq!(level(writes(Role::Chunkserver, &times(&[]))), Level::Error);
-        let found = writes(Role::Chunkserver, &times(&(1..=100).collect::<Vec<_>>())).found;
+        assert_eq!(level(write_latency(Role::Chunkserver, &times(&[]))), Level::Error);
+        let found = write_latency(Role::Chunkserver, &times(&(1..=100).collect::<Vec<_>>())).found;
         assert_eq!(found, "100 durable writes of 4 KiB: p50 50.00 ms, p99 99.00 ms");
     }
 
@@ -411,10 +411,10 @@ mod tests {
         assert_eq!(level(port(None)), Level::Ok);
         assert_eq!(level(port(Some(&Error::from(ErrorKind::ConnectionRefused)))), Level::Warning);
         assert_eq!(level(port(Some(&Error::from(ErrorKind::TimedOut)))), Level::Error);
-        assert_eq!(level(own_port(None)), Level::Ok);
-        assert_eq!(level(own_port(Some(&Error::from(ErrorKind::AddrInUse)))), Level::Ok);
-        assert_eq!(level(own_port(Some(&Error::from(ErrorKind::AddrNotAvailable)))), Level::Error);
-        assert_eq!(level(frames(&client::Probe::Arrived)), Level::Ok);
-        assert_eq!(level(frames(&client::Probe::Lost("late".into()))), Level::Error);
+        assert_eq!(level(listen_port(None)), Level::Ok);
+        assert_eq!(level(listen_port(Some(&Error::from(ErrorKind::AddrInUse)))), Level::Ok);
+        assert_eq!(level(listen_port(Some(&Error::from(ErrorKind::AddrNotAvailable)))), Level::Error);
+        assert_eq!(level(large_frames(&client::Probe::Arrived)), Level::Ok);
+        assert_eq!(level(large_frames(&client::Probe::Lost("late".into()))), Level::Error);
     }
 }

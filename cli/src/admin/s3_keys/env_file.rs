@@ -12,36 +12,36 @@ const SECRET: &str = "AWS_SECRET_ACCESS_KEY";
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 
 /// An access key ID with its secret access key.
-pub struct Pair {
+pub struct KeyPair {
     pub id: String,
     pub secret: String,
 }
 
-impl Pair {
+impl KeyPair {
     /// Generates a key pair with the lengths of AWS keys, which some programs require. No character needs
     /// escaping in URLs.
-    pub fn random() -> Pair {
+    pub fn random() -> KeyPair {
         let text = |len| Alphanumeric.sample_string(&mut rand::rng(), len);
-        Pair { id: format!("CRN{}", text(17).to_ascii_uppercase()), secret: text(40) }
+        KeyPair { id: format!("CRN{}", text(17).to_ascii_uppercase()), secret: text(40) }
     }
 
-    pub fn read(path: &Path) -> anyhow::Result<Pair> {
-        Pair::parse(&read(path)?).with_context(|| path.display().to_string())
+    pub fn read(path: &Path) -> anyhow::Result<KeyPair> {
+        KeyPair::parse(&read(path)?).with_context(|| path.display().to_string())
     }
 
-    pub fn parse(text: &str) -> anyhow::Result<Pair> {
+    pub fn parse(text: &str) -> anyhow::Result<KeyPair> {
         let profile = profile(text)?;
         let value = |name: &str| {
             let value =
                 profile.as_ref().map_or_else(|| value_of(text, name), |lines| setting_of(lines, name));
             value.with_context(|| format!("needs a line {name}=VALUE"))
         };
-        Ok(Pair { id: value(ID)?, secret: value(SECRET)? })
+        Ok(KeyPair { id: value(ID)?, secret: value(SECRET)? })
     }
 
     /// The key pair as `export` lines for a shell.
     pub fn text(&self) -> String {
-        line(ID, &self.id) + &line(SECRET, &self.secret)
+        export_line(ID, &self.id) + &export_line(SECRET, &self.secret)
     }
 }
 
@@ -54,7 +54,7 @@ pub fn read(path: &Path) -> anyhow::Result<String> {
 }
 
 /// The line that exports a variable.
-pub fn line(name: &str, value: &str) -> String {
+pub fn export_line(name: &str, value: &str) -> String {
     format!("export {name}={}\n", word(value))
 }
 
@@ -141,17 +141,17 @@ mod tests {
             profile("only", "id") + "[other]\nregion = here",
             profile("a", "other") + &profile("default", "id") + &profile("b", "other"),
         ] {
-            let pair = Pair::parse(&text).unwrap();
+            let pair = KeyPair::parse(&text).unwrap();
             assert_eq!((&*pair.id, &*pair.secret), ("id", "s/+="), "{text}");
         }
-        assert!(Pair::parse(&(profile("a", "1") + &profile("b", "2"))).is_err());
-        assert!(Pair::parse(&format!("[default]\naws_access_key_id = 1\n[b]\n{SECRET}=2")).is_err());
+        assert!(KeyPair::parse(&(profile("a", "1") + &profile("b", "2"))).is_err());
+        assert!(KeyPair::parse(&format!("[default]\naws_access_key_id = 1\n[b]\n{SECRET}=2")).is_err());
     }
 
     #[test]
     fn values_are_read_as_a_shell_reads_them_or_not_at_all() {
         for value in ["plain", "a/b+c=", "it's $x \"y\" \\", "http://[::1]:9000"] {
-            assert_eq!(value_of(&line("A", value), "A").as_deref(), Some(value));
+            assert_eq!(value_of(&export_line("A", value), "A").as_deref(), Some(value));
         }
         assert_eq!(value_of("A=1\r\n  export  A=\"2\" # note\r\nAB=3\n#A=4", "A").as_deref(), Some("2"));
         for bad in ["", "A=", "A=$B", "A=\"$B\"", "A=`b`", "A='open", "A=x\\"] {

@@ -1,13 +1,13 @@
 //! `cairn admin top --clients`: the load of each client, busiest first.
 
-use super::cut;
+use super::truncate;
 use common::wire::figures::clients::ClientLoad;
 use serde_json::{Value, json};
 
 /// The head of the table, and its lines.
 pub fn lines(clients: &[ClientLoad]) -> Vec<String> {
     let line = |[name, from, program]: [&str; 3], [masters, stores, read, written]: [&str; 4]| {
-        let (name, program) = (cut(name, 16), cut(program, 24));
+        let (name, program) = (truncate(name, 16), truncate(program, 24));
         format!("{name:<16} {masters:>9} {stores:>8} {read:>7} {written:>7}  {program:<24} {from}")
     };
     let row = |client: &ClientLoad| {

@@ -157,7 +157,7 @@ pub const DAY_MS: u64 = 24 * 3600 * 1000;
 
 impl NewClient {
     /// The lifetime of the client's access. `None` if unlimited.
-    pub fn ms(&self) -> Option<u64> {
+    pub fn lifetime_ms(&self) -> Option<u64> {
         self.days.map(|days| u64::from(days) * DAY_MS)
     }
 }

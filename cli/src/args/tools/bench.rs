@@ -12,7 +12,7 @@ pub struct Bench {
     #[command(subcommand)]
     pub what: Option<BenchCommand>,
     #[command(flatten)]
-    pub life: LifetimeOptions,
+    pub lifetime: LifetimeOptions,
     /// Write a report as one HTML file
     #[arg(long, global = true, value_name = "FILE")]
     pub report: Option<PathBuf>,

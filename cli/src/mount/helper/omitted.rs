@@ -9,7 +9,7 @@ use std::path::Path;
 const OMITTED: [&str; 2] = ["suid", "dev"];
 
 /// The options of mount(8) that take a value: the letter, if there is one, and the name.
-const WITH_VALUE: [(Option<char>, &str); 12] = [
+const OPTIONS_WITH_VALUE: [(Option<char>, &str); 12] = [
     (Some('o'), "options"),
     (Some('T'), "fstab"),
     (Some('t'), "types"),
@@ -26,24 +26,24 @@ const WITH_VALUE: [(Option<char>, &str); 12] = [
 
 /// The relevant parts of mount(8)'s command line.
 #[derive(Debug, Default)]
-struct Call {
-    lists: Vec<String>,
+struct MountCommandLine {
+    option_lists: Vec<String>,
     fstab: Option<String>,
     /// Number of operands (source, mount point). With both, mount(8) does not read fstab.
-    places: usize,
+    operands: usize,
 }
 
-impl Call {
-    fn parse<'a>(mut words: impl Iterator<Item = &'a str>) -> Call {
-        let mut call = Call::default();
+impl MountCommandLine {
+    fn parse<'a>(mut words: impl Iterator<Item = &'a str>) -> MountCommandLine {
+        let mut call = MountCommandLine::default();
         while let Some(word) = words.next() {
-            call.places += usize::from(!word.starts_with('-'));
+            call.operands += usize::from(!word.starts_with('-'));
             let Some((name, value)) = option_with_value(word) else { continue };
             let value = value.or_else(|| words.next()).unwrap_or_default();
             match name {
-                "options" => call.lists.push(value.into()),
+                "options" => call.option_lists.push(value.into()),
                 "fstab" => call.fstab = Some(value.into()),
-                "source" | "target" => call.places += 1,
+                "source" | "target" => call.operands += 1,
                 _ => {}
             }
         }
@@ -55,11 +55,11 @@ impl Call {
 fn option_with_value(word: &str) -> Option<(&'static str, Option<&str>)> {
     if let Some(long) = word.strip_prefix("--") {
         let (long, value) = long.split_once('=').map_or((long, None), |(long, value)| (long, Some(value)));
-        return WITH_VALUE.iter().find(|(_, name)| *name == long).map(|(_, name)| (*name, value));
+        return OPTIONS_WITH_VALUE.iter().find(|(_, name)| *name == long).map(|(_, name)| (*name, value));
     }
     let letters = word.strip_prefix('-')?;
     letters.char_indices().find_map(|(at, letter)| {
-        let (_, name) = WITH_VALUE.iter().find(|(short, _)| *short == Some(letter))?;
+        let (_, name) = OPTIONS_WITH_VALUE.iter().find(|(short, _)| *short == Some(letter))?;
         Some((*name, Some(&letters[at + 1..]).filter(|value| !value.is_empty())))
     })
 }
@@ -76,10 +76,14 @@ fn options_in<'a>(fstab: &'a str, source: &str, point: &Path) -> Option<&'a str>
 }
 
 /// The `OMITTED` options that occur in `lists`, unless mount(8) has passed their negation.
-fn asked_for(lists: &[String], passed: &[String]) -> Vec<&'static str> {
-    let has =
-        |lists: &[String], option: &str| lists.iter().flat_map(|list| split(list)).any(|word| word == option);
-    OMITTED.into_iter().filter(|option| has(lists, option) && !has(passed, &format!("no{option}"))).collect()
+fn requested_options(option_lists: &[String], passed: &[String]) -> Vec<&'static str> {
+    let has = |option_lists: &[String], option: &str| {
+        option_lists.iter().flat_map(|list| split(list)).any(|word| word == option)
+    };
+    OMITTED
+        .into_iter()
+        .filter(|option| has(option_lists, option) && !has(passed, &format!("no{option}")))
+        .collect()
 }
 
 /// The options to add to those that mount(8) has passed on. There are none if another program has called the helper.
@@ -90,12 +94,13 @@ pub fn options(source: &str, point: &Path, passed: &[String]) -> Vec<&'static st
     if !words.next().is_some_and(|program| Path::new(program).ends_with("mount")) {
         return vec![];
     }
-    let mut call = Call::parse(words);
-    if call.places < 2 {
+    let mut call = MountCommandLine::parse(words);
+    if call.operands < 2 {
         let fstab = std::fs::read(call.fstab.as_deref().unwrap_or("/etc/fstab")).unwrap_or_default();
-        call.lists.extend(options_in(&String::from_utf8_lossy(&fstab), source, point).map(String::from));
+        call.option_lists
+            .extend(options_in(&String::from_utf8_lossy(&fstab), source, point).map(String::from));
     }
-    asked_for(&call.lists, passed)
+    requested_options(&call.option_lists, passed)
 }
 
 #[cfg(test)]
@@ -104,21 +109,21 @@ mod tests {
 
     #[test]
     fn options_are_found_in_each_form_of_the_command_line() {
-        for (line, places) in [
+        for (line, operands) in [
             ("-t cairn -o suid c:/ /mnt", 2),
             ("c:/ /mnt -tcairn -vosuid", 2),
             ("--options=suid --source c:/ --target=/mnt", 2),
             ("-vo suid --types cairn /mnt", 1),
             ("-a -O _netdev --options suid", 0),
         ] {
-            let call = Call::parse(line.split(' '));
-            assert_eq!((call.lists, call.places), (vec!["suid".to_owned()], places), "{line}");
+            let call = MountCommandLine::parse(line.split(' '));
+            assert_eq!((call.option_lists, call.operands), (vec!["suid".to_owned()], operands), "{line}");
         }
     }
 
     #[test]
     fn only_options_that_were_named_and_not_revoked_are_added() {
-        let asked = |list: &str, passed: &str| asked_for(&[list.into()], &[passed.into()]);
+        let asked = |list: &str, passed: &str| requested_options(&[list.into()], &[passed.into()]);
         assert_eq!(asked("suid,dev", "rw"), ["suid", "dev"]);
         assert_eq!(asked("suid,dev,nosuid", "rw,nosuid"), ["dev"]);
         assert!(asked("defaults,_netdev,x-a=\"b,suid,c\"", "rw").is_empty());

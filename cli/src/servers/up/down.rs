@@ -1,7 +1,7 @@
 //! `cairn down`.
 
 use super::started::has_majority;
-use super::{STATUS_WITHIN, tell_of_mounts};
+use super::{STATUS_TIMEOUT, warn_of_mounts};
 use crate::servers::host;
 use crate::support::output::eprint_line;
 use anyhow::ensure;
@@ -16,9 +16,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// Grace period in which a user at a terminal can cancel. A confirmation prompt would block scripts.
-const CANCEL_WITHIN: Duration = Duration::from_secs(5);
+const CANCEL_GRACE_PERIOD: Duration = Duration::from_secs(5);
 /// Time limit for the end of all servers.
-const STOPPED_WITHIN: Duration = Duration::from_secs(45);
+const STOP_TIMEOUT: Duration = Duration::from_secs(45);
 
 pub fn down(dir: &Path) -> anyhow::Result<()> {
     let Some(pid) = cluster::running_pid(dir)? else {
@@ -26,19 +26,22 @@ pub fn down(dir: &Path) -> anyhow::Result<()> {
         return Ok(());
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    if let Some(cost) = runtime.block_on(cost_for_other_hosts(dir)) {
-        eprint_line(format_args!("cairn: {cost}"));
+    if let Some(warning) = runtime.block_on(outage_warning(dir)) {
+        eprint_line(format_args!("cairn: {warning}"));
         if std::io::stdin().is_terminal() && std::io::stderr().is_terminal() {
-            eprint_line(format_args!("cairn: stopping in {} s; Ctrl-C cancels", CANCEL_WITHIN.as_secs()));
-            std::thread::sleep(CANCEL_WITHIN);
+            eprint_line(format_args!(
+                "cairn: stopping in {} s; Ctrl-C cancels",
+                CANCEL_GRACE_PERIOD.as_secs()
+            ));
+            std::thread::sleep(CANCEL_GRACE_PERIOD);
         }
     }
     runtime.shutdown_background();
-    tell_of_mounts(&dir.canonicalize()?);
+    warn_of_mounts(&dir.canonicalize()?);
     cluster::signal(pid, "TERM")?;
     let began = Instant::now();
     while cluster::running_pid(dir)?.is_some() {
-        ensure!(began.elapsed() <= STOPPED_WITHIN, "process {pid} does not stop");
+        ensure!(began.elapsed() <= STOP_TIMEOUT, "process {pid} does not stop");
         std::thread::sleep(Duration::from_millis(10));
     }
     println!("stopped after {:.1} s", began.elapsed().as_secs_f64());
@@ -46,24 +49,24 @@ pub fn down(dir: &Path) -> anyhow::Result<()> {
 }
 
 /// A warning if stopping the servers in `dir` would disrupt the rest of the cluster.
-async fn cost_for_other_hosts(dir: &Path) -> Option<String> {
+async fn outage_warning(dir: &Path) -> Option<String> {
     let client = host::client(dir)?;
     let own: Vec<u64> = host::masters(dir).iter().map(|config| config.id).collect();
     let answers = client.statuses().await;
-    if let Some(cost) = cost_of_masters(&answers, &own) {
-        return Some(cost);
+    if let Some(warning) = quorum_warning(&answers, &own) {
+        return Some(warning);
     }
     if own.is_empty() || !common::no_leader::has_majority(&answers) {
         return None;
     }
-    let stores = tokio::time::timeout(STATUS_WITHIN, client.stores()).await.ok()?.ok()?;
+    let stores = tokio::time::timeout(STATUS_TIMEOUT, client.stores()).await.ok()?.ok()?;
     let chunkservers = cluster::names(dir).ok()?.into_iter().filter(|name| name.starts_with("cs"));
-    cost_of_stores(&stores, &chunkservers.flat_map(|name| host::stores(dir, &name)).collect())
+    blocked_writes_warning(&stores, &chunkservers.flat_map(|name| host::stores(dir, &name)).collect())
 }
 
 /// A warning if stopping this host's masters (`own`) would break the quorum. `answers` has the status of each
 /// running master.
-fn cost_of_masters(answers: &BTreeMap<u64, Status>, own: &[u64]) -> Option<String> {
+fn quorum_warning(answers: &BTreeMap<u64, Status>, own: &[u64]) -> Option<String> {
     let status = common::no_leader::latest(answers)?;
     let is_shared = status.masters.iter().any(|(id, ..)| !own.contains(id));
     let has_now = has_majority(status, |id| answers.contains_key(&id));
@@ -83,7 +86,7 @@ fn cost_of_masters(answers: &BTreeMap<u64, Status>, own: &[u64]) -> Option<Strin
 }
 
 /// A warning if stopping this host's stores (`own`) would leave too few chunkservers for writes.
-fn cost_of_stores(stores: &[StoreInfo], own: &BTreeSet<StoreId>) -> Option<String> {
+fn blocked_writes_warning(stores: &[StoreInfo], own: &BTreeSet<StoreId>) -> Option<String> {
     let (here, elsewhere): (Vec<_>, Vec<_>) =
         stores.iter().filter(|store| store.up).partition(|store| own.contains(&store.store));
     let left: BTreeSet<_> = elsewhere.iter().map(|store| store.server).collect();
@@ -98,7 +101,7 @@ mod tests {
 
     #[test]
     fn only_a_host_that_others_need_for_their_majority_gets_a_warning() {
-        let cost = |votes: &[bool], running: &[u64], own: &[u64]| {
+        let warning = |votes: &[bool], running: &[u64], own: &[u64]| {
             let masters: Vec<_> =
                 (1..).zip(votes).map(|(id, votes)| (id, format!("h{id}:7000"), *votes)).collect();
             let status = |id| Status {
@@ -116,14 +119,14 @@ mod tests {
                 digest: (0, 0),
                 rules: (1, 1),
             };
-            cost_of_masters(&running.iter().map(|id| (*id, status(*id))).collect(), own)
+            quorum_warning(&running.iter().map(|id| (*id, status(*id))).collect(), own)
         };
-        assert_eq!(cost(&[true; 3], &[1, 2, 3], &[1]), None);
-        assert_eq!(cost(&[true; 3], &[1, 2, 3], &[1, 2, 3]), None, "the whole cluster is meant");
-        assert_eq!(cost(&[true; 3], &[1], &[1]), None, "it has stopped already");
-        assert_eq!(cost(&[true; 3], &[1, 2], &[3]), None, "its master has ended");
-        assert!(cost(&[true; 3], &[1, 2], &[1]).unwrap().contains("first start m3 at h3:7000"));
-        assert!(cost(&[true, false], &[1, 2], &[1]).unwrap().starts_with("this stops the whole cluster"));
-        assert_eq!(cost(&[true, false], &[1, 2], &[2]), None);
+        assert_eq!(warning(&[true; 3], &[1, 2, 3], &[1]), None);
+        assert_eq!(warning(&[true; 3], &[1, 2, 3], &[1, 2, 3]), None, "the whole cluster is meant");
+        assert_eq!(warning(&[true; 3], &[1], &[1]), None, "it has stopped already");
+        assert_eq!(warning(&[true; 3], &[1, 2], &[3]), None, "its master has ended");
+        assert!(warning(&[true; 3], &[1, 2], &[1]).unwrap().contains("first start m3 at h3:7000"));
+        assert!(warning(&[true, false], &[1, 2], &[1]).unwrap().starts_with("this stops the whole cluster"));
+        assert_eq!(warning(&[true, false], &[1, 2], &[2]), None);
     }
 }

@@ -1,8 +1,8 @@
 //! What `cairn up` and `cairn down` tell the user about the cluster.
 
-use super::STATUS_WITHIN;
+use super::STATUS_TIMEOUT;
 use crate::servers::host::{self, chunkserver_config, is_reachable};
-use crate::servers::spec::MASTERS;
+use crate::servers::spec::DEFAULT_MASTERS;
 use crate::support::output::{eprint_line, print_line};
 use client::Client;
 use common::limits::REPLICATION_DEFAULT;
@@ -13,7 +13,7 @@ use std::path::Path;
 use std::time::Duration;
 
 /// Warns about local mounts of a cluster that is about to stop.
-pub fn tell_of_mounts(dir: &Path) {
+pub fn warn_of_mounts(dir: &Path) {
     let is_own = |source: &str| {
         // A source from `mount.cairn` can have the form `CLUSTER:/DIRECTORY`.
         let named = Path::new(source.split_once(":/").map_or(source, |(named, _)| named));
@@ -31,16 +31,16 @@ pub fn tell_of_mounts(dir: &Path) {
 }
 
 /// Prints where a master in this directory serves the dashboard.
-pub fn tell_of_dashboard(dir: &Path) {
+pub fn print_dashboard_url(dir: &Path) {
     if let Some(addr) = host::masters(dir).into_iter().find_map(|config| config.http) {
         print_line(format_args!("  watch it: http://{addr}/"));
     }
 }
 
 /// Prints advice if the directory of this host's master was deleted while that master is still a Raft member.
-pub async fn tell_of_lost_master(dir: &Path) {
+pub async fn warn_of_lost_master(dir: &Path) {
     if let (Some(credential), Some(config)) = (host::chunkserver_credential(dir), chunkserver_config(dir))
-        && let Some(advice) = host::lost_master(&credential, config.bind, None).await
+        && let Some(advice) = host::lost_master_advice(&credential, config.bind, None).await
     {
         eprint_line(format_args!("cairn: {advice}"));
     }
@@ -61,14 +61,14 @@ pub fn warn_of_few_replicas(replicas: Option<u8>, others_join: bool) {
 
 /// Prints how other hosts can join, while the cluster has too few masters. The token is printed only to a
 /// terminal, since any reader of a log could use it.
-pub async fn invite(dir: &Path, client: &Client) {
+pub async fn print_join_hint(dir: &Path, client: &Client) {
     let is_closed = client::read_client_file(&dir.join(cluster::CLIENT_FILE))
         .is_ok_and(|file| file.certificate.is_some());
     if !is_closed || !is_reachable(dir) {
         return;
     }
-    let masters = tokio::time::timeout(STATUS_WITHIN, client.status()).await;
-    if !matches!(masters, Ok(Ok(status)) if status.masters.len() < MASTERS as usize) {
+    let masters = tokio::time::timeout(STATUS_TIMEOUT, client.status()).await;
+    if !matches!(masters, Ok(Ok(status)) if status.masters.len() < DEFAULT_MASTERS as usize) {
         return;
     }
     if !std::io::stdout().is_terminal() {

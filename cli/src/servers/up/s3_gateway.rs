@@ -1,9 +1,9 @@
 //! The S3 gateway of `cairn up`: a child process, with its files in the directory `gateway` of the cluster.
 
-use crate::admin::s3_keys::env_file::{self, Pair};
-use crate::admin::s3_keys::{need_certificates, unlimited};
+use crate::admin::s3_keys::env_file::{self, KeyPair};
+use crate::admin::s3_keys::{ensure_certificate, unrestricted_key};
 use crate::args::s3::DEFAULT_ADDRESS;
-use crate::servers::s3::{SERVING, cannot_listen};
+use crate::servers::s3::{READY_PREFIX, cannot_listen};
 use crate::support::output::{eprint_line, print_line};
 use anyhow::{Context, bail};
 use client::Client;
@@ -23,9 +23,9 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
 /// Message printed if the cluster starts, but its previously configured gateway does not.
-pub const NO_GATEWAY: &str = "the S3 gateway does not run";
+pub const NO_GATEWAY_MESSAGE: &str = "the S3 gateway does not run";
 /// The file with environment variables for S3 clients. Later starts read the gateway's address from it.
-const ENV: &str = "gateway/env";
+const ENV_FILE: &str = "gateway/env";
 const CREDENTIAL: &str = "gateway/credential.toml";
 /// The gateway's log contains object names, so it is not called `log.txt`, which `cairn admin diag` collects.
 pub const LOG: &str = "gateway/s3.log";
@@ -33,12 +33,12 @@ const ENDPOINT: &str = "AWS_ENDPOINT_URL";
 /// Gateways accept any region, but many clients need one.
 const REGION: &str = "us-east-1";
 /// Time limit for the process to become ready.
-const READY_WITHIN: Duration = Duration::from_secs(45);
+const START_TIMEOUT: Duration = Duration::from_secs(45);
 /// How long running requests may take when the cluster stops.
-const STOP_WITHIN: Duration = Duration::from_secs(10);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The value of `--s3`: whether it is given, and its address.
-pub type Asked = Option<Option<SocketAddr>>;
+pub type S3Option = Option<Option<SocketAddr>>;
 
 /// The running gateway. It is killed when this is dropped.
 pub struct Gateway {
@@ -47,14 +47,14 @@ pub struct Gateway {
 }
 
 /// The address that the gateway of this cluster had before.
-fn earlier_address(dir: &Path) -> Option<SocketAddr> {
-    let endpoint = env_file::value_of(&env_file::read(&dir.join(ENV)).ok()?, ENDPOINT)?;
+fn saved_address(dir: &Path) -> Option<SocketAddr> {
+    let endpoint = env_file::value_of(&env_file::read(&dir.join(ENV_FILE)).ok()?, ENDPOINT)?;
     endpoint.strip_prefix("http://")?.parse().ok()
 }
 
 /// Where the gateway shall listen, if there is to be one. Port 0 keeps the port that it has chosen before.
-fn address(dir: &Path, asked: Asked) -> Option<SocketAddr> {
-    match (asked, earlier_address(dir)) {
+fn address(dir: &Path, option: S3Option) -> Option<SocketAddr> {
+    match (option, saved_address(dir)) {
         (Some(Some(addr)), Some(earlier)) if addr.port() == 0 && addr.ip() == earlier.ip() => Some(earlier),
         (Some(Some(addr)), _) => Some(addr),
         (Some(None), earlier) => earlier.or(Some(DEFAULT_ADDRESS)),
@@ -67,14 +67,14 @@ fn check_free(addr: SocketAddr) -> anyhow::Result<()> {
 }
 
 /// Refuses `--s3` with an address that cannot be used, before anything is started.
-pub fn check(dir: &Path, asked: Asked) -> anyhow::Result<()> {
-    address(dir, asked).filter(|_| asked.is_some()).map_or(Ok(()), check_free)
+pub fn check(dir: &Path, option: S3Option) -> anyhow::Result<()> {
+    address(dir, option).filter(|_| option.is_some()).map_or(Ok(()), check_free)
 }
 
 /// Prints how to use the gateway, if the cluster has one.
-pub fn tell(dir: &Path) {
-    if let Some(addr) = earlier_address(dir) {
-        let (env, endpoint) = (word(dir.join(ENV)), word(format!("http://{addr}")));
+pub fn print_usage(dir: &Path) {
+    if let Some(addr) = saved_address(dir) {
+        let (env, endpoint) = (word(dir.join(ENV_FILE)), word(format!("http://{addr}")));
         print_line(format_args!(
             "  S3 on http://{addr}: . {env} && aws --endpoint-url {endpoint} s3 mb s3://data"
         ));
@@ -86,17 +86,21 @@ impl Gateway {
     /// does not keep the cluster from running. `client` is the administrator, if the masters answer.
     ///
     /// Call it from a thread that lives as long as the cluster, because the process ends with its thread.
-    pub async fn start(dir: &Path, asked: Asked, client: Option<&Client>) -> anyhow::Result<Option<Gateway>> {
-        let Some(addr) = address(dir, asked) else { return Ok(None) };
+    pub async fn start(
+        dir: &Path,
+        option: S3Option,
+        client: Option<&Client>,
+    ) -> anyhow::Result<Option<Gateway>> {
+        let Some(addr) = address(dir, option) else { return Ok(None) };
         let started = async {
             let client = client.context("a gateway needs a master on this host, and a cluster that is up")?;
             Gateway::spawn(dir, prepare(dir, addr, client).await?).await
         };
         match started.await {
             Ok(gateway) => Ok(Some(gateway)),
-            Err(error) if asked.is_some() => Err(error.context("--s3")),
+            Err(error) if option.is_some() => Err(error.context("--s3")),
             Err(error) => {
-                eprint_line(format_args!("cairn: {NO_GATEWAY}: {error:#}"));
+                eprint_line(format_args!("cairn: {NO_GATEWAY_MESSAGE}: {error:#}"));
                 Ok(None)
             }
         }
@@ -118,11 +122,11 @@ impl Gateway {
             .spawn()
             .context("start the gateway")?;
         let mut lines = BufReader::new(child.stdout.take().expect("it is piped")).lines();
-        match tokio::time::timeout(READY_WITHIN, lines.next_line()).await {
-            Ok(Ok(Some(line))) if line.starts_with(SERVING) => Ok(Gateway { child, log }),
+        match tokio::time::timeout(START_TIMEOUT, lines.next_line()).await {
+            Ok(Ok(Some(line))) if line.starts_with(READY_PREFIX) => Ok(Gateway { child, log }),
             Ok(_) => bail!("the gateway has ended at once; see {}", log.display()),
             Err(_) => {
-                bail!("the gateway is not ready after {} s; see {}", READY_WITHIN.as_secs(), log.display())
+                bail!("the gateway is not ready after {} s; see {}", START_TIMEOUT.as_secs(), log.display())
             }
         }
     }
@@ -141,7 +145,7 @@ impl Gateway {
         if let Some(pid) = self.child.id() {
             cluster::signal(pid, "TERM")?;
         }
-        if tokio::time::timeout(STOP_WITHIN, self.child.wait()).await.is_err() {
+        if tokio::time::timeout(STOP_TIMEOUT, self.child.wait()).await.is_err() {
             self.child.kill().await.context("end the gateway")?;
         }
         Ok(())
@@ -151,12 +155,12 @@ impl Gateway {
 /// Writes the gateway's files, and returns its address. It replaces credentials that the masters refuse:
 /// a removed S3 key must not come back with the same secret.
 async fn prepare(dir: &Path, mut addr: SocketAddr, client: &Client) -> anyhow::Result<SocketAddr> {
-    need_certificates(client)?;
+    ensure_certificate(client)?;
     if addr.port() == 0 {
         addr = Ports::any_free(addr.ip())?;
     }
     check_free(addr)?;
-    let (env, credential) = (dir.join(ENV), dir.join(CREDENTIAL));
+    let (env, credential) = (dir.join(ENV_FILE), dir.join(CREDENTIAL));
     let home = env.parent().expect("it is in a directory");
     let made = DirBuilder::new().recursive(true).mode(0o700).create(home);
     made.with_context(|| format!("make {}", home.display()))?;
@@ -166,12 +170,12 @@ async fn prepare(dir: &Path, mut addr: SocketAddr, client: &Client) -> anyhow::R
         let (_, file) = client.admit(&unique_name("gateway"), role).await?;
         write_private(&credential, &toml::to_string(&file)?)?;
     }
-    let (earlier, keys) = (Pair::read(&env).ok(), client.list_s3_keys(None).await?);
+    let (earlier, keys) = (KeyPair::read(&env).ok(), client.list_s3_keys(None).await?);
     let pair = match earlier {
         Some(pair) if keys.iter().any(|key| key.id == pair.id) => pair,
         earlier => {
-            let pair = Pair::random();
-            client.add_s3_key(unlimited(unique_name("s3"), &pair)).await?;
+            let pair = KeyPair::random();
+            client.add_s3_key(unrestricted_key(unique_name("s3"), &pair)).await?;
             if earlier.is_some() {
                 let env = env.display();
                 eprint_line(format_args!("cairn: {env} has a new S3 key, since its last one is gone"));
@@ -181,7 +185,7 @@ async fn prepare(dir: &Path, mut addr: SocketAddr, client: &Client) -> anyhow::R
     };
     let endpoint = format!("http://{addr}");
     let others = [(ENDPOINT, endpoint.as_str()), ("AWS_REGION", REGION), ("AWS_DEFAULT_REGION", REGION)];
-    let text = others.map(|(name, value)| env_file::line(name, value)).concat() + &pair.text();
+    let text = others.map(|(name, value)| env_file::export_line(name, value)).concat() + &pair.text();
     // Write only after a change, so that the cluster can start on a full disk.
     if env_file::read(&env).ok().as_ref() != Some(&text) {
         write_private(&env, &text)?;

@@ -1,10 +1,10 @@
 //! Starts the servers of a directory, and gives a new cluster its first settings.
 
-use super::notices::tell_of_lost_master;
-use super::started::{self, Newcomers};
+use super::notices::warn_of_lost_master;
+use super::started::{self, NewServers};
 use crate::args::Up;
-use crate::servers::spec::{MASTERS, ignored_options};
-use crate::support::find_cluster::owner;
+use crate::servers::spec::{DEFAULT_MASTERS, ignored_options};
+use crate::support::find_cluster::process_owner;
 use crate::support::output::eprint_line;
 use anyhow::bail;
 use client::{Changes, Client, Owner, Policy};
@@ -43,10 +43,10 @@ pub async fn start(cluster: &mut Cluster, spec: &Spec, args: &Up) -> anyhow::Res
             ));
         }
     }
-    let newcomers = Newcomers::of(cluster)?;
+    let newcomers = NewServers::of(cluster)?;
     cluster.start_all_interruptibly().await?;
     if !has_master {
-        tell_of_lost_master(cluster.dir()).await;
+        warn_of_lost_master(cluster.dir()).await;
         return Ok((None, newcomers.wait(cluster).await?));
     }
     let Some(mut client) = started::wait_until_healthy(cluster).await? else {
@@ -70,18 +70,18 @@ pub async fn set_up_new_cluster(
     client: &Client,
     others_join: bool,
 ) -> anyhow::Result<Option<u8>> {
-    let few = few_replicas(cluster.dir())?.filter(|_| !others_join);
+    let few = reduced_replication(cluster.dir())?.filter(|_| !others_join);
     if few.is_some() {
         client.set_policy(b"/", Policy { replication: few, ..Policy::default() }).await?;
     }
-    let Owner { uid, gid } = owner()?;
+    let Owner { uid, gid } = process_owner()?;
     client.change(b"/".into(), Changes { uid: Some(uid), gid: Some(gid), ..Changes::default() }).await?;
     cluster.record_setup_done()?;
     Ok(few)
 }
 
 /// The number of replicas in a cluster with too few chunkservers for the usual number; otherwise none.
-pub fn few_replicas(dir: &Path) -> anyhow::Result<Option<u8>> {
+pub fn reduced_replication(dir: &Path) -> anyhow::Result<Option<u8>> {
     let chunkservers = cluster::names(dir)?.iter().filter(|name| name.starts_with("cs")).count();
     Ok(u8::try_from(chunkservers).ok().filter(|n| *n < REPLICATION_DEFAULT))
 }
@@ -91,7 +91,7 @@ pub fn few_replicas(dir: &Path) -> anyhow::Result<Option<u8>> {
 pub async fn accept_size(cluster: &Cluster, client: &Client, args: &Up) -> anyhow::Result<()> {
     let chunkservers = cluster.chunkservers()?.len();
     let masters = cluster.names()?.len() - chunkservers;
-    let is_small = masters < MASTERS as usize || chunkservers < REPLICATION_DEFAULT.into();
+    let is_small = masters < DEFAULT_MASTERS as usize || chunkservers < REPLICATION_DEFAULT.into();
     if !is_small || args.masters.is_none() && args.chunkservers.is_none() {
         return Ok(());
     }

@@ -1,7 +1,7 @@
 //! Waits until the servers started by `cairn up` are ready, and fails early if they never can be.
 
 use crate::servers::host::{self, is_reachable};
-use crate::support::find_cluster::accepts;
+use crate::support::find_cluster::is_listening;
 use crate::support::output::eprint_line;
 use anyhow::{anyhow, bail, ensure};
 use client::{Client, Status};
@@ -13,16 +13,16 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 /// How long a host waits for other hosts before its servers count as started.
-const OTHERS_WITHIN: Duration = Duration::from_secs(30);
+const OTHER_HOSTS_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval at which the servers' state is polled.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Masters that have joined become voters once the cluster has this many masters.
 const VOTERS_MIN: usize = 3;
 /// Message printed instead of "cluster is up" if too few other hosts are running.
-pub const WAITS: &str =
+pub const WAITING_MESSAGE: &str =
     "the servers of this host run, and wait for other hosts: more than half of the masters must run";
 /// Error prefix for a host whose new server failed to start.
-pub const NOT_JOINED: &str = "this host has not joined completely";
+pub const NOT_JOINED_MESSAGE: &str = "this host has not joined completely";
 
 /// Refuses a start that cannot succeed, because all masters belong on this machine, and their directories are missing.
 pub fn check_masters(cluster: &Cluster) -> anyhow::Result<()> {
@@ -32,7 +32,7 @@ pub fn check_masters(cluster: &Cluster) -> anyhow::Result<()> {
     let Some(chunkserver) = host::chunkserver_config(cluster.dir()) else { return Ok(()) };
     let is_here = |addr: &String| addr.parse::<SocketAddr>().is_ok_and(|at| at.ip() == chunkserver.bind);
     let has_master = cluster.names()?.len() > cluster.chunkservers()?.len();
-    if had_master && !has_master && file.masters.iter().all(|addr| is_here(addr) && !accepts(addr)) {
+    if had_master && !has_master && file.masters.iter().all(|addr| is_here(addr) && !is_listening(addr)) {
         bail!(
             "{} has no directory of a master, such as m1, so the cluster cannot start. Put it back, or restore the \
              metadata from a backup (docs/backup.md)",
@@ -51,30 +51,30 @@ pub async fn wait_until_healthy(cluster: &mut Cluster) -> anyhow::Result<Option<
     let (own, is_reachable) = (host::masters(cluster.dir()), is_reachable(cluster.dir()));
     let (client, ended) = (Client::new(cluster.client_config()?)?, RefCell::new(BTreeSet::new()));
     let healthy = cluster.wait_until_running_are_healthy(|name, error| {
-        tell_of(&error);
+        print_error(&error);
         ended.borrow_mut().insert(name.to_owned());
         Ok(())
     });
     let healthy = tokio::select! {
         healthy = healthy => Some(healthy?),
-        error = lack_of_majority(&client, &own, &ended) => return Err(error),
-        () = tokio::time::sleep(OTHERS_WITHIN), if is_reachable => None,
+        error = wait_for_quorum_loss(&client, &own, &ended) => return Err(error),
+        () = tokio::time::sleep(OTHER_HOSTS_TIMEOUT), if is_reachable => None,
     };
     if !ended.borrow().is_empty() {
         eprint_line(format_args!("cairn: the other servers of this host go on"));
     }
     if healthy.is_none() {
-        eprint_line(format_args!("cairn: {WAITS}"));
+        eprint_line(format_args!("cairn: {WAITING_MESSAGE}"));
     }
     Ok(healthy)
 }
 
-fn tell_of(error: &anyhow::Error) {
+fn print_error(error: &anyhow::Error) {
     format!("{error:#}").lines().for_each(|line| eprint_line(format_args!("cairn: {line}")));
 }
 
 /// Completes with an error once so many local masters have exited or are missing that no quorum is possible.
-async fn lack_of_majority(
+async fn wait_for_quorum_loss(
     client: &Client,
     own: &[master::config::Config],
     ended: &RefCell<BTreeSet<String>>,
@@ -86,7 +86,7 @@ async fn lack_of_majority(
     let created = created.map(|master| master.id);
     let missing: BTreeSet<u64> = created.filter(|id| own.iter().all(|config| config.id != *id)).collect();
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let has_ended = |id: &u64| ended.borrow().contains(&format!("m{id}"));
         let gone: BTreeSet<u64> = own.iter().map(|config| config.id).filter(has_ended).collect();
         if gone.is_empty() && missing.is_empty() {
@@ -118,11 +118,11 @@ pub fn has_majority(status: &Status, is_there: impl Fn(u64) -> bool) -> bool {
 }
 
 /// The servers that have joined an existing cluster, and start for the first time.
-pub struct Newcomers(Vec<String>);
+pub struct NewServers(Vec<String>);
 
-impl Newcomers {
+impl NewServers {
     /// Finds the servers that have never run. Must be called before any server is started.
-    pub fn of(cluster: &Cluster) -> anyhow::Result<Newcomers> {
+    pub fn of(cluster: &Cluster) -> anyhow::Result<NewServers> {
         let dir = cluster.dir();
         let is_newcomer = |name: &String| {
             let has_run = dir.join(name).join("log.txt").exists();
@@ -132,7 +132,7 @@ impl Newcomers {
             }
         };
         let names = if cluster::is_new(dir) { vec![] } else { cluster.names()? };
-        Ok(Newcomers(names.into_iter().filter(is_newcomer).collect()))
+        Ok(NewServers(names.into_iter().filter(is_newcomer).collect()))
     }
 
     /// Waits until the new chunkservers are registered and the new masters are Raft members. Otherwise prints
@@ -141,7 +141,7 @@ impl Newcomers {
         let (began, client) = (Instant::now(), host::client(cluster.dir()));
         while !self.0.is_empty() {
             while let Some((_, error)) = cluster.ended() {
-                tell_of(&error);
+                print_error(&error);
             }
             ensure!(!cluster.processes.is_empty(), "no server runs");
             let status = match client.as_ref().filter(|_| self.0.iter().any(|name| name.starts_with('m'))) {
@@ -150,22 +150,25 @@ impl Newcomers {
             };
             self.0.retain(|name| match name.starts_with("cs") {
                 true => host::stores(cluster.dir(), name).is_empty(),
-                false => !status.as_ref().is_some_and(|status| takes_part(status, name)),
+                false => !status.as_ref().is_some_and(|status| has_joined_raft(status, name)),
             });
-            let is_late = began.elapsed() > OTHERS_WITHIN;
+            let is_late = began.elapsed() > OTHER_HOSTS_TIMEOUT;
             if let Some(name) = self.0.iter().find(|name| is_late || cluster.pid(name).is_none()) {
                 let log = cluster.dir().join(name).join("log.txt");
-                eprint_line(format_args!("cairn: {NOT_JOINED}: {name} does not work; see {}", log.display()));
+                eprint_line(format_args!(
+                    "cairn: {NOT_JOINED_MESSAGE}: {name} does not work; see {}",
+                    log.display()
+                ));
                 return Ok(false);
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(true)
     }
 }
 
 /// Whether a master is a Raft member, and also a voter if the cluster has `VOTERS_MIN` masters.
-fn takes_part(status: &Status, name: &str) -> bool {
+fn has_joined_raft(status: &Status, name: &str) -> bool {
     let own = status.masters.iter().find(|(id, ..)| format!("m{id}") == name);
     own.is_some_and(|(_, _, votes)| *votes || status.masters.len() < VOTERS_MIN)
 }

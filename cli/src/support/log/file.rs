@@ -8,28 +8,28 @@ use std::path::{Path, PathBuf};
 /// At this size, a size-limited log is rotated to `NAME.old`.
 const LOG_BYTES_MAX: u64 = 16 << 20;
 /// The standard error of this process, even after its file was renamed.
-const OWN: &str = "/proc/self/fd/2";
+const STDERR_PATH: &str = "/proc/self/fd/2";
 
 /// Whether a process limits the size of its log.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Bound {
+pub enum Rotation {
     /// No limit: the log is managed by whoever started the process.
     None,
     /// The process opened the log itself, and limits its size.
-    Own,
+    BySize,
 }
 
 /// A writer for standard error that handles log rotation.
 pub struct StandardError {
     /// The path of standard error at startup, if it is a file.
     path: Option<PathBuf>,
-    bound: Bound,
+    rotation: Rotation,
 }
 
 impl StandardError {
-    pub fn new(bound: Bound) -> StandardError {
-        let own = Path::new(OWN);
-        StandardError { path: own.read_link().ok().filter(|_| own.is_file()), bound }
+    pub fn new(rotation: Rotation) -> StandardError {
+        let own = Path::new(STDERR_PATH);
+        StandardError { path: own.read_link().ok().filter(|_| own.is_file()), rotation }
     }
 }
 
@@ -37,11 +37,11 @@ impl Write for StandardError {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         // If reopening or rotation fails, keep writing to the current file.
         if let Some(path) = &self.path {
-            if Path::new(OWN).read_link().is_ok_and(|now| now != *path) {
+            if Path::new(STDERR_PATH).read_link().is_ok_and(|now| now != *path) {
                 let _ = reopen(path);
             }
-            if self.bound == Bound::Own {
-                let _ = limit_as(Path::new(OWN), path);
+            if self.rotation == Rotation::BySize {
+                let _ = rotate_with_name(Path::new(STDERR_PATH), path);
             }
         }
         io::stderr().write(line)
@@ -54,7 +54,7 @@ impl Write for StandardError {
 
 /// Redirects standard error to the file now at `path`. A deleted log is not recreated.
 fn reopen(path: &Path) -> io::Result<()> {
-    let before = Path::new(OWN).metadata()?;
+    let before = Path::new(STDERR_PATH).metadata()?;
     let mut options = File::options();
     options.append(true).create(before.nlink() > 0).mode(before.mode() & 0o777);
     // In a directory such as `/tmp`, another user may have put a link or a pipe there.
@@ -69,12 +69,12 @@ fn reopen(path: &Path) -> io::Result<()> {
 
 /// Copies the tail of an oversized log to `NAME.old`, and truncates the log in place, so that writers need
 /// not reopen it. Truncates even if the disk has no space for the copy.
-pub fn limit(path: &Path) -> io::Result<()> {
-    limit_as(path, path)
+pub fn rotate_if_large(path: &Path) -> io::Result<()> {
+    rotate_with_name(path, path)
 }
 
 /// Rotates the log opened through `path`, and names the copy after `name`.
-fn limit_as(path: &Path, name: &Path) -> io::Result<()> {
+fn rotate_with_name(path: &Path, name: &Path) -> io::Result<()> {
     let meta = path.metadata()?;
     if !meta.is_file() || meta.len() < LOG_BYTES_MAX {
         return Ok(());
@@ -103,11 +103,11 @@ mod tests {
         std::os::unix::fs::symlink(&precious, &old).unwrap();
         let mut log = File::options().append(true).create(true).mode(0o600).open(&path).unwrap();
         log.write_all(b"first\n").unwrap();
-        limit(&path).unwrap();
+        rotate_if_large(&path).unwrap();
         assert_eq!(std::fs::read(&path).unwrap(), b"first\n");
         log.set_len(3 * LOG_BYTES_MAX).unwrap();
         log.write_all(b"last\n").unwrap();
-        limit(&path).unwrap();
+        rotate_if_large(&path).unwrap();
         log.write_all(b"next\n").unwrap();
         assert_eq!(std::fs::read(&path).unwrap(), b"next\n");
         let kept = std::fs::read(&old).unwrap();

@@ -1,7 +1,7 @@
 //! Lets filters in `CAIRN_LOG` use the names that crates and modules had in earlier releases.
 
 /// Former log targets (crates and modules), with their current names.
-const MOVED: &[(&str, &str)] = &[
+const RENAMED_TARGETS: &[(&str, &str)] = &[
     ("gateway", "mount"),
     ("gateway_s3", "s3"),
     ("cairn::log", "cairn::support::log"),
@@ -58,12 +58,13 @@ const MOVED: &[(&str, &str)] = &[
 ];
 
 /// Replaces former module names in a log filter. The longest match wins.
-pub fn with_present_names(filter: &str) -> String {
+pub fn with_current_names(filter: &str) -> String {
     let translate = |directive: &str| {
         let rest_after = |former: &str| {
             directive.strip_prefix(former).filter(|rest| rest.is_empty() || rest.starts_with([':', '[', '=']))
         };
-        let fitting = MOVED.iter().filter_map(|(former, present)| Some((*present, rest_after(former)?)));
+        let fitting =
+            RENAMED_TARGETS.iter().filter_map(|(former, present)| Some((*present, rest_after(former)?)));
         match fitting.min_by_key(|(_, rest)| rest.len()) {
             // A filter matches the beginning of a name, so `gateway` also meant `gateway_s3`.
             Some(("mount", rest)) if !filter.contains("gateway_s3") => format!("mount{rest},s3{rest}"),
@@ -89,13 +90,13 @@ mod tests {
             ("client=debug,chunkserver::directory=off", "client=debug,chunkserver::directory=off"),
         ];
         for (given, used) in filters {
-            assert_eq!(with_present_names(given), used);
+            assert_eq!(with_current_names(given), used);
         }
     }
 
     #[test]
     fn each_former_name_leads_to_a_module_that_exists() {
-        for (_, present) in MOVED {
+        for (_, present) in RENAMED_TARGETS {
             let (name, module) = present.split_once("::").unwrap_or((present, "lib"));
             let folder = if name == "cairn" { "cli".into() } else { name.replace('_', "/") };
             let file = format!("../{folder}/src/{}.rs", module.replace("::", "/"));

@@ -15,7 +15,7 @@ pub struct HardLinks {
 
 impl HardLinks {
     /// Returns `true` and queues `to` as a hard link if the file is already being copied under another name.
-    pub fn defers(&mut self, original: &Attr, to: &[u8]) -> bool {
+    pub fn defer_if_seen(&mut self, original: &Attr, to: &[u8]) -> bool {
         let is_known = self.copies.contains_key(&original.file);
         if is_known {
             self.waiting.push((original.file, to.into()));

@@ -1,6 +1,6 @@
 //! `snapshot restore`: copies files from a snapshot back to their places.
 
-use super::{Copier, Keep, attributes, check_room};
+use super::{Copier, Preserve, attributes, check_quota};
 use crate::support::failures::refusal;
 use crate::support::output::printable;
 use crate::support::paths::{follow, join, parent, resolve};
@@ -33,11 +33,11 @@ pub async fn restore(
         originals.push(snapshot.original(&client, target).await?);
     }
     let mut copier =
-        Copier::new(client.clone(), CopyOptions { recursive: true, update: false }, Keep::Snapshot);
+        Copier::new(client.clone(), CopyOptions { recursive: true, update: false }, Preserve::Snapshot);
     let all = async {
         for (target, (source, attr)) in targets.into_iter().zip(originals) {
             let done = async {
-                check_room(&client, &source, &target).await?;
+                check_quota(&client, &source, &target).await?;
                 snapshot.make_parents(&mut copier, &target).await?;
                 copier.copy(source, attr, target).await
             };
@@ -54,7 +54,7 @@ struct Snapshot {
     /// The directory of which the snapshot was taken.
     dir: Vec<u8>,
     /// The snapshot's own path: `DIR/.snapshot/NAME`.
-    seen_as: Vec<u8>,
+    path: Vec<u8>,
 }
 
 impl Snapshot {
@@ -65,14 +65,14 @@ impl Snapshot {
             let why = format!("{dir} has no snapshot {name}; `cairn snapshot list` shows all snapshots");
             return Err(refusal(Code::NotFound, why));
         }
-        Ok(Snapshot { dir, seen_as: join(&list, name) })
+        Ok(Snapshot { dir, path: join(&list, name) })
     }
 
     /// The path and attributes of the snapshot's version of a live path.
     async fn original(&self, client: &Client, path: &[u8]) -> anyhow::Result<(Vec<u8>, Attr)> {
         let source = match path.strip_prefix(&join(&self.dir, b"")[..]) {
-            _ if path == self.dir => self.seen_as.clone(),
-            Some(names) => join(&self.seen_as, names),
+            _ if path == self.dir => self.path.clone(),
+            Some(names) => join(&self.path, names),
             None => bail!(
                 "{} is not in {}; name the whole path, such as {}",
                 printable(path),
