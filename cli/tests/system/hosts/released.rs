@@ -54,7 +54,7 @@ fn programs_for_the_libraries_of_released_versions_work() {
     let config = c.cluster.dir().join("config");
     std::fs::create_dir_all(config.join("cairn")).unwrap();
     std::os::unix::fs::symlink("../../cluster.toml", config.join("cairn/own.toml")).unwrap();
-    for version in names("examples", "released-", ".rs") {
+    for version in names("tests/released", "released-", ".rs") {
         let program = example(&format!("released-{version}"));
         let cluster = match &*version {
             "7d5ff7c" => masters.clone().into(),
