@@ -18,14 +18,11 @@ use std::process::Command;
 use std::time::{Duration, Instant, SystemTime};
 
 #[test]
-fn a_mount_does_what_programs_expect_of_a_file_system() {
+fn names_are_created_linked_renamed_and_refused_as_on_a_local_disk() {
     if !require(&[Need::Fuse]) {
         return;
     }
     let m = MountedDirectory::new(&[]);
-    let mut rng = StdRng::seed_from_u64(1);
-
-    // Names.
     fs::create_dir(m.at("d")).unwrap();
     fs::write(m.at("a"), b"hello").unwrap();
     fs::hard_link(m.at("a"), m.at("d/b")).unwrap();
@@ -51,8 +48,14 @@ fn a_mount_does_what_programs_expect_of_a_file_system() {
     assert!(fs::read_dir(&m.point).unwrap().any(|e| e.unwrap().path() == odd));
     let made = Command::new("mkfifo").arg(m.at("pipe")).status().unwrap();
     assert!(made.success() && fs::metadata(m.at("pipe")).unwrap().file_type().is_fifo());
+}
 
-    // A directory that is too large for one answer.
+#[test]
+fn a_directory_too_large_for_one_reply_is_listed_completely() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let m = MountedDirectory::new(&[]);
     fs::create_dir(m.at("large")).unwrap();
     let count = rounds(5000);
     for n in 0..count {
@@ -62,8 +65,16 @@ fn a_mount_does_what_programs_expect_of_a_file_system() {
     names.sort();
     assert_eq!(names.len(), count);
     assert_eq!(names[count - 1], *format!("{:04}", count - 1));
+}
 
-    // Attributes.
+#[test]
+fn a_file_keeps_the_times_and_mode_that_were_set() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let m = MountedDirectory::new(&[]);
+    fs::create_dir(m.at("d")).unwrap();
+    fs::write(m.at("d/c"), b"hello").unwrap();
     let file = File::options().write(true).open(m.at("d/c")).unwrap();
     let time = SystemTime::UNIX_EPOCH + Duration::new(1_700_000_000, 123_456_789);
     file.set_times(fs::FileTimes::new().set_accessed(time).set_modified(time - Duration::from_secs(1)))
@@ -72,8 +83,16 @@ fn a_mount_does_what_programs_expect_of_a_file_system() {
     let meta = fs::metadata(m.at("d/c")).unwrap();
     assert_eq!((meta.accessed().unwrap(), meta.modified().unwrap()), (time, time - Duration::from_secs(1)));
     assert_eq!(meta.mode() & 0o7777, 0o640);
+}
 
-    // An open file stays when it has lost its name, or when another file has replaced it.
+#[test]
+fn an_open_file_stays_readable_when_it_is_deleted_or_replaced() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let m = MountedDirectory::new(&[]);
+    fs::create_dir(m.at("d")).unwrap();
+    fs::write(m.at("d/c"), b"hello").unwrap();
     let mut open = File::options().read(true).write(true).create_new(true).open(m.at("gone")).unwrap();
     open.write_all(b"still here").unwrap();
     fs::remove_file(m.at("gone")).unwrap();
@@ -87,8 +106,15 @@ fn a_mount_does_what_programs_expect_of_a_file_system() {
     text.clear();
     open.read_to_string(&mut text).unwrap();
     assert_eq!((text.as_str(), open.metadata().unwrap().nlink()), ("still here", 0));
+}
 
-    // Write into a hole, and truncate it.
+#[test]
+fn holes_read_as_zeros_after_writes_punches_and_truncations() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let m = MountedDirectory::new(&[]);
+    let mut rng = StdRng::seed_from_u64(1);
     let hole = File::options().read(true).write(true).create(true).truncate(true).open(m.at("hole")).unwrap();
     hole.set_len(200 << 20).unwrap();
     let bytes = random(5000, &mut rng);
@@ -120,8 +146,14 @@ fn a_mount_does_what_programs_expect_of_a_file_system() {
     hole.set_len((100 << 20) + 200).unwrap();
     hole.read_exact_at(&mut read[..200], 100 << 20).unwrap();
     assert_eq!(read[..200], [&bytes[..100], &[0; 100]].concat());
+}
 
-    // Appends of two programs.
+#[test]
+fn appends_through_two_descriptors_lose_no_line() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let m = MountedDirectory::new(&[]);
     let append = || File::options().append(true).create(true).open(m.at("log")).unwrap();
     let (mut one, mut two) = (append(), append());
     for n in 0..20 {
@@ -131,8 +163,15 @@ fn a_mount_does_what_programs_expect_of_a_file_system() {
     drop((one, two));
     let log = fs::read_to_string(m.at("log")).unwrap();
     assert_eq!((log.lines().count(), log.lines().filter(|l| l.starts_with("one")).count()), (40, 20));
+}
 
-    // Others see data that was synced, and data of closed files.
+#[test]
+fn a_mount_and_another_client_see_each_others_durable_data() {
+    if !require(&[Need::Fuse]) {
+        return;
+    }
+    let m = MountedDirectory::new(&[]);
+    let mut rng = StdRng::seed_from_u64(1);
     let mut synced = File::create(m.at("synced")).unwrap();
     let bytes = random(3 << 20, &mut rng);
     synced.write_all(&bytes).unwrap();
