@@ -1,18 +1,18 @@
 //! Commands, as people type them.
 
 mod attributes;
+mod basic_commands;
+mod cluster_directories;
 mod completions;
 mod configurations;
 mod diag;
-mod everyday;
 mod files;
-mod places;
-mod process;
-mod replaced;
+mod monitoring;
+mod quick_start;
+mod replaced_files;
 mod s3_gateway;
 mod s3_keys;
 mod small_clusters;
-mod tour;
+mod startup_checks;
 mod transfers;
 mod up;
-mod watched;

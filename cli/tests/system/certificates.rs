@@ -2,8 +2,8 @@
 
 mod access;
 pub mod clocks;
-mod closing;
-mod history;
-mod limited;
-mod removed;
+mod closing_open_clusters;
+mod keep_history;
+mod limited_clients;
+mod removed_clients;
 mod rotation;

@@ -1,8 +1,8 @@
 //! Clusters as they are deployed, restarted and upgraded.
 
 mod deploy;
-mod distant;
+mod distant_clients;
+mod drill_watch;
 pub mod joining;
 mod released;
 mod restarts;
-mod watching;

@@ -1,23 +1,23 @@
 //! Mounts that need root or fail, and the ways that their data takes.
 
-mod bound;
+mod bind_mounts;
 mod clones;
 mod crashes;
-mod ending;
 mod failures;
 mod full_cluster;
-mod jobs;
-mod killed;
+mod invisible_lock_owners;
+mod killed_programs;
 mod listings;
 mod logs;
 mod lost_changes;
 mod lost_locks;
 mod mount_table;
+mod name_contention;
 mod new_file_attributes;
-mod references;
 mod request_counts;
 mod restarts;
-mod strangers;
+mod shutdown;
+mod unlinked_files;
 mod users;
 mod workers;
 mod write_errors;

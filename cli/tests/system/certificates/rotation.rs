@@ -1,6 +1,6 @@
 //! The authority of a cluster is replaced while it runs.
 
-use crate::faults::rare_problems::follower;
+use crate::faults::rare_health_problems::follower;
 use crate::support::cairn;
 use crate::support::test_cluster::TestCluster;
 use crate::support::wait::until;

@@ -1,6 +1,6 @@
 //! All masters are lost, and a new one starts from a backup that knows less of the strips than the stores.
 
-use crate::faults::recovered::{configure_new_master, recover_with};
+use crate::faults::master_recovery::{configure_new_master, recover_with};
 use crate::support::cairn;
 use crate::support::coded::{MIB, code, make_archive};
 use crate::support::files::seeded;

@@ -1,7 +1,7 @@
 //! Tests of masters that start from an older state than the last one: from a backup after all masters were
 //! lost, and by mistake from an old copy of a directory.
 
-use crate::faults::recovered::{recover, recover_with};
+use crate::faults::master_recovery::{recover, recover_with};
 use crate::support::cairn;
 use crate::support::test_cluster::{TestCluster, wait_for_latest_rules};
 use crate::support::wait::until;

@@ -16,7 +16,7 @@ use std::net::TcpStream;
 use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
-/// These stay as they are, or need a fault that other tests (`rare_problems`, `stores`) or drills (`disk-slow`) inject,
+/// These stay as they are, or need a fault that other tests (`rare_health_problems`, `stores`) or drills (`disk-slow`) inject,
 /// or change only for a moment. Those of erasure coding need more servers (`erasure_reports`), and those of
 /// compaction a full disk (`full_disks`).
 const NOT_MOVED: [&str; 18] = [

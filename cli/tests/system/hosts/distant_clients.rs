@@ -70,7 +70,7 @@ fn a_distant_client_works_and_each_byte_crosses_the_link_once() {
     if !require(&[Need::Fuse, Need::Program("python3"), Need::Program("nsenter")]) {
         return;
     }
-    alone("hosts::distant::a_distant_client_works_and_each_byte_crosses_the_link_once", || {
+    alone("hosts::distant_clients::a_distant_client_works_and_each_byte_crosses_the_link_once", || {
         let mut link = Link::new();
         let m = MountedCluster::of(&Spec { bind: [10, 77, 0, 1].into(), ..Spec::small(3, 3) }, &[]);
         let home = tempfile::tempdir().unwrap();

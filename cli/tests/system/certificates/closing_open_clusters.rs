@@ -52,7 +52,7 @@ async fn members(administrator: &ClientFile) -> Option<Vec<Principal>> {
 #[test]
 fn the_private_key_of_a_new_authority_is_never_readable_on_the_network() {
     alone(
-        "certificates::closing::the_private_key_of_a_new_authority_is_never_readable_on_the_network",
+        "certificates::closing_open_clusters::the_private_key_of_a_new_authority_is_never_readable_on_the_network",
         || {
             let dir = TempDir::new().unwrap();
             let spec = Spec { security: Security::Open, ..Spec::small(3, 1) };

@@ -49,7 +49,7 @@ impl Watch<'_> {
 #[test]
 fn a_watch_reports_the_pause_of_a_pulled_cable_and_fails_if_data_is_destroyed() {
     alone(
-        "hosts::watching::a_watch_reports_the_pause_of_a_pulled_cable_and_fails_if_data_is_destroyed",
+        "hosts::drill_watch::a_watch_reports_the_pause_of_a_pulled_cable_and_fails_if_data_is_destroyed",
         || {
             let hosts = Hosts::new(3);
             hosts.ok(1, &format!("cairn up --detach {SMALL} --bind 10.0.0.1"));

@@ -1,7 +1,7 @@
 //! Tests of masters that are started from an older copy of their directory.
 
+use crate::faults::master_recovery::{configure_new_master, recover};
 use crate::faults::masters::leader_of;
-use crate::faults::recovered::{configure_new_master, recover};
 use crate::support::test_cluster::{TestCluster, wait_for_latest_rules};
 use crate::support::wait::{ensure, until};
 use crate::tools::stalls::repeat_after_stall;
