@@ -54,13 +54,11 @@ struct AuditCounts {
     unread: u64,
 }
 
-/// The result of comparing a chunk's replicas.
 enum Comparison {
     /// All replicas were read.
     Done(ComparedChunk),
     /// The strips of a coded chunk match their checksums, but not each other.
     WrongParity(coded::WrongParity),
-    /// The chunk was deleted meanwhile.
     Gone,
     /// The chunk could not be compared, for this reason.
     Unreadable(String),
@@ -79,7 +77,6 @@ struct ComparedChunk {
 
 struct Difference {
     config: ChunkConfig,
-    /// Length of the chunk in bytes.
     length: u64,
     /// Offset of the first fragment that differs, in bytes.
     at: u64,
@@ -183,7 +180,6 @@ pub async fn run(client: &Client, root: &[u8], options: Options) -> anyhow::Resu
     }
 }
 
-/// Compares the chunks of all files.
 async fn audit_files(
     client: &Client,
     root: &[u8],
@@ -268,8 +264,7 @@ async fn compare(client: &Client, handle: ChunkHandle, throttle: &ReadThrottle) 
     Comparison::Unreadable(why)
 }
 
-/// Compares the replicas of a chunk. Returns `None` if a concurrent write or reconfiguration invalidates the
-/// result.
+/// Returns `None` if a concurrent write or reconfiguration invalidates the comparison.
 async fn compare_once(
     client: &Client,
     handle: ChunkHandle,
@@ -316,30 +311,17 @@ async fn compare_once(
         groups.entry(digest).or_default().push(member);
     }
     // A replica that differed may have turned out to be damaged.
-    let Some(at) = differ_at.filter(|_| groups.len() > 1) else {
-        return Ok(Some(Comparison::Done(ComparedChunk {
-            handle,
-            bytes,
-            is_coded: false,
-            damaged,
-            intact_count,
-            difference: None,
-        })));
-    };
-    let after = client.replica(&config, config.primary).await?;
-    if after.committed != before.committed || client.config(handle).await?.epoch != config.epoch {
-        return Ok(None);
+    let differ_at = differ_at.filter(|_| groups.len() > 1);
+    if differ_at.is_some() {
+        let after = client.replica(&config, config.primary).await?;
+        if after.committed != before.committed || client.config(handle).await?.epoch != config.epoch {
+            return Ok(None);
+        }
     }
     let groups = groups.into_values().collect();
-    let difference = Some(Difference { config, length: bytes, at, groups });
-    Ok(Some(Comparison::Done(ComparedChunk {
-        handle,
-        bytes,
-        is_coded: false,
-        damaged,
-        intact_count,
-        difference,
-    })))
+    let difference = differ_at.map(|at| Difference { config, length, at, groups });
+    let chunk = ComparedChunk { handle, bytes, is_coded: false, damaged, intact_count, difference };
+    Ok(Some(Comparison::Done(chunk)))
 }
 
 /// Writes each version of a chunk to a file that is named after the chunk and the stores with this version.

@@ -1,20 +1,19 @@
 //! Describes the state of replicas, as text or JSON.
 
+use crate::support::output::plural;
 use client::{Health, ReplicaView};
 use common::StoreId;
 use serde_json::{Value, json};
 
-/// Formats a count as "1 chunk" or "N chunks".
 pub fn format_chunks(count: u64) -> String {
-    if count == 1 { "1 chunk".into() } else { format!("{count} chunks") }
+    plural(count, "chunk", "chunks")
 }
 
 /// A number of chunks, followed by "has" or "have".
 pub fn format_chunks_have(count: u64) -> String {
-    format!("{} {}", format_chunks(count), if count == 1 { "has" } else { "have" })
+    plural(count, "chunk has", "chunks have")
 }
 
-/// Formats store ids as a comma-separated list.
 pub fn format_stores(stores: &[StoreId]) -> String {
     stores.iter().map(StoreId::to_string).collect::<Vec<_>>().join(", ")
 }

@@ -1,6 +1,7 @@
 //! `cairn undelete`: restores a file or a directory, with what was deleted in it just before.
 
-use crate::support::output::printable;
+use crate::support::output::{plural, printable};
+use crate::support::paths::is_missing;
 use client::{Client, FileKind, TrashEntry};
 use common::Code;
 use common::wire::path::Route;
@@ -67,10 +68,7 @@ fn outermost(entries: &BTreeMap<Vec<u8>, TrashEntry>) -> Vec<(Vec<u8>, TrashEntr
 
 /// Returns the subset of `paths` that does not exist.
 async fn missing_paths(client: &Client, paths: impl IntoIterator<Item = Vec<u8>>) -> Vec<Vec<u8>> {
-    let look = |path: Vec<u8>| async move {
-        let found = client.lookup(&path).await;
-        found.is_err_and(|error| error.code() == Some(Code::NotFound)).then_some(path)
-    };
+    let look = |path: Vec<u8>| async move { is_missing(client, &path).await.then_some(path) };
     let found: Vec<_> = futures::stream::iter(paths).map(look).buffered(CONCURRENT_REQUESTS).collect().await;
     found.into_iter().flatten().collect()
 }
@@ -113,10 +111,7 @@ pub async fn run(client: &Client, from: &[u8], to: &[u8], json: bool) -> anyhow:
     }
     let restored = restore(client, &contents).await?;
     if restored.count > 0 && !json {
-        let what = match restored.count {
-            1 => "1 entry that was".into(),
-            count => format!("{count} entries that were"),
-        };
+        let what = plural(restored.count, "entry that was", "entries that were");
         match contents.is_dir_restored {
             true => println!("also restored {what} deleted with {}", printable(from)),
             false => println!("restored {what} deleted in {}", printable(from)),
@@ -140,7 +135,7 @@ pub async fn run(client: &Client, from: &[u8], to: &[u8], json: bool) -> anyhow:
 }
 
 struct Restored {
-    count: usize,
+    count: u64,
     /// The paths that could not be restored, with their errors.
     failed: Vec<(Vec<u8>, client::Error)>,
     /// The paths left in the trash because they belong to an earlier run of deletions.

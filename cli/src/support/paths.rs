@@ -28,7 +28,6 @@ pub fn path(typed: &OsStr) -> Vec<u8> {
     if is_of_inode { names } else { join(b"/", &names) }
 }
 
-/// Appends a name to a path.
 pub fn join(dir: &[u8], name: &[u8]) -> Vec<u8> {
     [dir.strip_suffix(b"/").unwrap_or(dir), b"/", name].concat()
 }
@@ -47,7 +46,6 @@ pub fn name_in_target<'a>(typed: &OsStr, path: &'a [u8]) -> &'a [u8] {
     }
 }
 
-/// The directory that contains a path.
 pub fn parent(path: &[u8]) -> &[u8] {
     match path.iter().rposition(|b| *b == b'/') {
         None | Some(0) => b"/",
@@ -75,8 +73,7 @@ pub async fn report_new_parents<T>(client: &Client, target: &[u8], command: impl
     done
 }
 
-/// Improves the error of a request that creates `path`: says so if the parent directory is missing, which the
-/// masters' error does not.
+/// Adds a hint to the error from creating `path` if its parent is missing, which the masters do not say.
 pub async fn with_parent_hint<T>(client: &Client, path: &[u8], done: client::Result<T>) -> anyhow::Result<T> {
     let dir = parent(path);
     match done {
@@ -90,7 +87,7 @@ pub async fn with_parent_hint<T>(client: &Client, path: &[u8], done: client::Res
     }
 }
 
-async fn is_missing(client: &Client, path: &[u8]) -> bool {
+pub async fn is_missing(client: &Client, path: &[u8]) -> bool {
     client.lookup(path).await.is_err_and(|error| error.code() == Some(Code::NotFound))
 }
 

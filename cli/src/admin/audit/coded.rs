@@ -1,5 +1,4 @@
-//! The audit of an erasure-coded chunk. Each store verifies its strip's checksums, and the parity must match
-//! the data.
+//! Audits an erasure-coded chunk: the checksums of each strip, and whether the parity matches the data.
 
 use super::{ComparedChunk, Comparison, ReadThrottle, StoreLocations};
 use crate::admin::strips::strip_bytes;
@@ -112,17 +111,10 @@ pub(super) async fn check_once(
     }
     let (handle, intact_count) = (config.handle, code.strips() - damaged.len());
     let bytes = if damaged.is_empty() { view.length } else { 0 };
-    Ok(Comparison::Done(ComparedChunk {
-        handle,
-        bytes,
-        is_coded: true,
-        damaged,
-        intact_count,
-        difference: None,
-    }))
+    let chunk = ComparedChunk { handle, bytes, is_coded: true, damaged, intact_count, difference: None };
+    Ok(Comparison::Done(chunk))
 }
 
-/// The stores of the strips whose position meets a condition.
 fn stores_where(config: &ChunkConfig, is_meant: impl Fn(usize) -> bool) -> Vec<StoreId> {
     (0..config.members.len()).filter(|position| is_meant(*position)).map(|at| config.members[at]).collect()
 }
