@@ -102,7 +102,6 @@ pub async fn run(client: Client, command: Fs, json: bool) -> anyhow::Result<()> 
     }
 }
 
-/// The given path, or else the client's default directory.
 fn or_default_dir(client: &Client, path: Option<OsString>) -> OsString {
     path.unwrap_or_else(|| OsString::from_vec(client.directory().to_vec()))
 }
@@ -130,7 +129,6 @@ async fn cat(client: &Client, typed: &OsStr) -> anyhow::Result<()> {
     out.flush().context("write to standard output")
 }
 
-/// How `ls` shows an entry.
 enum ListFormat {
     Names,
     Long { human_readable: bool, owners: Option<Owners> },
@@ -252,8 +250,7 @@ async fn link(client: &Client, target: &OsStr, to: &OsStr) -> anyhow::Result<()>
     with_parent_hint(client, &to, client.link(target, to.clone()).await).await.map(drop)
 }
 
-/// Creates a symbolic link and any missing parent directories. With `replace`, overwrites an existing entry
-/// unless it is a directory.
+/// Creates a symbolic link and its missing parents. With `replace`, overwrites anything but a directory.
 async fn symlink(client: &Client, target: &OsStr, to: &OsStr, replace: bool) -> anyhow::Result<()> {
     let to = Target::find(client, to, FollowLinks::Never).await?.path_for(name(&path(target)), false)?;
     if replace {

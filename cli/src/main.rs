@@ -66,8 +66,7 @@ fn init_process(command: &Command) -> anyhow::Result<Option<Log>> {
     if matches!(command, Command::Up(_) | Command::Master(_) | Command::Chunkserver(_)) {
         return Ok(None);
     }
-    // Mounts and gateways must survive a closed log pipe, and a drill must still clean up and write its
-    // report.
+    // Mounts and gateways must survive a closed log pipe, and a drill must still clean up and report.
     if !matches!(
         command,
         Command::Mount(args::Mount { detach: false, .. }) | Command::S3(_) | Command::Drill(_)

@@ -28,8 +28,7 @@ const NOTICE_DELAY: Duration = Duration::from_secs(1);
 /// Timeout for the background process to mount, including its own wait for the masters.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// A log's name uses at most this many trailing bytes of the mount point's path, since file names are limited
-/// to 255 bytes.
+/// A log's name uses at most this many trailing bytes of the mount point, to stay within `NAME_MAX`.
 const LOG_NAME_BYTES_MAX: usize = 200;
 
 /// Counting of the entries hidden by a mount stops here, since a directory can have millions.
@@ -63,8 +62,7 @@ pub fn run(mut args: Mount, cluster: &Option<String>) -> anyhow::Result<()> {
     run_keeper(point, wait, args.in_background)
 }
 
-/// Runs this process as the keeper, which holds the FUSE connection and starts workers with the same
-/// arguments.
+/// Runs the keeper, which holds the FUSE connection and starts workers with this process's arguments.
 fn run_keeper(point: PathBuf, wait: Duration, in_background: bool) -> anyhow::Result<()> {
     let mut arguments: Vec<_> = std::env::args_os().collect();
     let end_of_options = arguments.iter().position(|word| word == "--").unwrap_or(arguments.len());
@@ -154,11 +152,9 @@ async fn handle_signals(
     std::process::exit(1);
 }
 
-/// The mount point as the kernel names it: without symbolic links, `..`, or a slash at its end. `None` if it does not
-/// exist.
+/// The canonical path of the mount point, as the kernel lists it. `None` if it does not exist.
 fn resolve(point: &Path) -> anyhow::Result<Option<PathBuf>> {
-    // The path of a dead mount can be resolved only without a slash at its end, which would access the file
-    // system.
+    // Strip a trailing slash: resolving it would access the file system, which fails on a dead mount.
     let without_slash: PathBuf = point.components().collect();
     match without_slash.canonicalize() {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(None),
@@ -166,8 +162,7 @@ fn resolve(point: &Path) -> anyhow::Result<Option<PathBuf>> {
     }
 }
 
-/// Resolves and validates the mount point of a new mount. First unmounts a dead Cairn mount that still
-/// occupies it.
+/// Resolves and validates a new mount point. Unmounts a dead Cairn mount that still occupies it.
 fn prepare_mount_point(point: &Path) -> anyhow::Result<PathBuf> {
     let point = resolve(point)?
         .with_context(|| format!("{} does not exist: create the directory first", point.display()))?;

@@ -33,9 +33,7 @@ const FUSE_MAGIC: rustix::fs::FsWord = 0x6573_5546;
 
 /// Whether the working directory is inside a Cairn mount.
 enum WorkingDirectory {
-    /// Not inside a Cairn mount.
     Outside,
-    /// In a mount, at this local path.
     Inside(PathBuf),
     /// In a mount, but the directory has no path any more: it was deleted, or unmounted with `umount -l`.
     Gone,
@@ -83,8 +81,7 @@ impl WorkingDirectory {
     }
 }
 
-/// Rewrites paths through a mount as cluster paths. If the command line names no cluster, selects the mount's
-/// cluster.
+/// Rewrites paths through a mount as cluster paths, and defaults `--cluster` to the mount's cluster.
 pub fn translate(args: &mut Cairn) -> anyhow::Result<()> {
     let is_client = matches!(args.command, Command::Fs(_) | Command::Snapshot { .. } | Command::Admin { .. });
     if !is_client && arguments::cluster_paths(&mut args.command).is_empty() {

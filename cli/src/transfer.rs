@@ -32,7 +32,6 @@ const LONG_COPY: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy)]
 pub struct CopyOptions {
-    /// Copy directories with their contents.
     pub recursive: bool,
     /// Skip files that the target has already.
     pub update: bool,
@@ -113,7 +112,6 @@ pub async fn until_interrupted<T>(copy: impl Future<Output = anyhow::Result<T>>)
     }
 }
 
-/// Progress of a command: finished and failed files.
 pub struct TransferProgress {
     pub bar: ProgressBar,
     began: Instant,
@@ -134,7 +132,6 @@ impl TransferProgress {
         TransferProgress { bar, began: Instant::now(), files: 0, bytes: 0, skipped: 0, failures }
     }
 
-    /// Sets how many bytes all files have together.
     pub fn set_total_bytes(&self, bytes: u64) {
         let style = ProgressStyle::with_template("{bar:30} {bytes}/{total_bytes} {bytes_per_sec} {eta}");
         self.bar.set_length(bytes);
@@ -147,7 +144,6 @@ impl TransferProgress {
         self.skipped += 1;
     }
 
-    /// Counts a finished file.
     pub fn count(&mut self, file: anyhow::Result<u64>) -> anyhow::Result<()> {
         if let Some(bytes) = self.failures.ok_or_print(file)? {
             self.bytes += bytes;
@@ -166,7 +162,6 @@ impl TransferProgress {
         Ok(())
     }
 
-    /// Waits until all files are finished.
     pub async fn wait_for_all(&mut self, in_flight: &mut ParallelFiles<u64>) -> anyhow::Result<()> {
         while let Some(file) = in_flight.join_next().await {
             self.count(file)?;
@@ -191,7 +186,6 @@ impl TransferProgress {
     }
 }
 
-/// How many files were copied, and how many skipped.
 pub fn format_file_counts(files: u64, skipped: u64) -> String {
     let files = plural(files, "file", "files");
     if skipped == 0 { files } else { format!("{files} (and {skipped} unchanged)") }

@@ -72,8 +72,7 @@ pub async fn certificates(client: &Client, command: Option<CertsCommand>, json: 
             Ok(())
         }
         Some(CertsCommand::Rotate { finish: true, force }) => {
-            // Renew this client's certificate first, or finishing the rotation could lock the administrator
-            // out.
+            // Renew this client's certificate first, or the administrator could be locked out.
             client.renew_now().await.map_err(anyhow::Error::msg)?;
             client.finish_rotation(force).await?;
             print_as(json, &json!({"rotation": "finished"}), "old certificates are not valid any more");

@@ -18,8 +18,7 @@ use std::process::Stdio;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// The commands whose output is collected: name in the archive, arguments, and whether the output can contain
-/// file names.
+/// Commands to collect: name in the archive, arguments, and whether the output can contain file names.
 const COMMANDS: [(&str, &[&str], bool); 9] = [
     ("status.json", &["--json", "admin", "status"], false),
     ("health.json", &["--json", "admin", "health"], true),
@@ -52,14 +51,12 @@ const METRICS_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// Maximum number of paths that are replaced by ids.
 const IDS_MAX: usize = 100;
 
-/// A file of the archive.
 struct ArchiveFile {
     name: String,
     text: String,
     has_paths: bool,
 }
 
-/// Writes the archive.
 pub async fn run(
     cluster: &Option<String>,
     file: Option<PathBuf>,
@@ -165,8 +162,7 @@ async fn collect(cluster: &Option<String>, configs: &[PathBuf]) -> Vec<ArchiveFi
     parts
 }
 
-/// Runs a `cairn` command and returns its output. A subprocess is used so that a crash or hang does not stop
-/// the collection.
+/// Runs a `cairn` command in a subprocess, so that a crash or hang does not stop the collection.
 async fn cairn_output(cluster: &Option<String>, args: &[&str]) -> String {
     let program = match std::env::current_exe() {
         Ok(program) => program,
@@ -186,7 +182,6 @@ async fn output(program: &Path, args: Vec<String>) -> String {
     }
 }
 
-/// The metrics of a server on this machine.
 async fn metrics(addr: &str) -> anyhow::Result<String> {
     let fetch = async {
         let mut stream = tokio::net::TcpStream::connect(addr).await?;
@@ -208,8 +203,7 @@ fn read_tail(log: &Path) -> std::io::Result<String> {
     let mut text = vec![];
     file.take(LOG_BYTES_MAX).read_to_end(&mut text)?;
     let text = String::from_utf8_lossy(&text);
-    // Skip the partial first line: without its beginning, file names in it could not be recognized and
-    // redacted.
+    // Skip the partial first line, in which file names could not be recognized and redacted.
     let whole = if start > 0 { text.split_once('\n').map_or("", |(_, whole)| whole) } else { &text };
     Ok(whole.to_owned())
 }
@@ -234,8 +228,7 @@ async fn resolve_file_ids(cluster: &Option<String>, parts: &[ArchiveFile]) -> BT
     found
 }
 
-/// Packs the parts into a new file that only its owner can read. The program `tar` is on every system for which
-/// Cairn is built.
+/// Packs the parts into a new file that only its owner can read. All supported systems have `tar`.
 fn write(file: &Path, top: &str, parts: &[ArchiveFile]) -> anyhow::Result<()> {
     let dir = tempfile::tempdir().context("make a temporary directory")?;
     for part in parts {

@@ -45,7 +45,6 @@ impl Server {
     }
 }
 
-/// The directories and addresses in the configurations.
 #[derive(Default)]
 struct CheckTargets {
     directories: Vec<(Role, PathBuf)>,

@@ -63,8 +63,7 @@ async fn fetch_all(client: &Client, query: &mut EventQuery) -> client::Result<Ve
     }
 }
 
-/// Formats one line per event. The end of a problem is appended to the line of its beginning, if `events` has
-/// both.
+/// Formats one line per event. A problem's end is merged into the line of its start, if both are present.
 fn lines(events: &[Event]) -> Vec<String> {
     let mut lines: Vec<String> = vec![];
     let mut open = BTreeMap::<_, Vec<(usize, i64)>>::new();

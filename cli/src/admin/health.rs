@@ -33,7 +33,6 @@ fn as_json(problem: &Problem) -> Value {
     json!({"code": code, "severity": severity, "items": items, "count": count, "ms": ms, "remedy": remedy})
 }
 
-/// The line for a cluster without problems.
 fn healthy_summary(report: &HealthReport) -> String {
     let lacking = report.chunks.iter().filter(|(want, live, _)| live < want).map(|(.., chunks)| chunks);
     let lacking: u64 = lacking.sum();

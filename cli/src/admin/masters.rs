@@ -12,7 +12,6 @@ use std::time::Duration;
 /// A progress message is printed if a membership change takes longer than this.
 const PROGRESS_DELAY: Duration = Duration::from_secs(1);
 
-/// Changes the masters' Raft membership, and prints the new voters.
 pub async fn change(client: &Client, command: MasterCommand, json: bool) -> anyhow::Result<()> {
     let (change, force, done) = match command {
         MasterCommand::Add { id, addr, force } => {

@@ -14,9 +14,7 @@ const COLD_AFTER_DEFAULT_MS: u64 = 7 * DAY_MS;
 pub struct Change {
     /// The settings for new files.
     pub new_files: Policy,
-    /// Whether cold files are coded.
     pub erasure: Option<Erasure>,
-    /// The label for cold files.
     pub cold_label: Option<String>,
     /// After which time without a change a file is cold.
     pub after_ms: Option<u64>,

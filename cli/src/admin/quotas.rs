@@ -35,7 +35,6 @@ pub async fn show_or_set(
     Ok(())
 }
 
-/// Prints one line for each directory that has a quota.
 pub async fn list(client: &Client, json: bool) -> anyhow::Result<()> {
     let items = client.quotas().await?;
     if json {

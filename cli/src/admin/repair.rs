@@ -78,8 +78,7 @@ fn cannot_be_repaired(health: &Health, servers: usize) -> Option<String> {
     })
 }
 
-/// The reason why waiting does not help if all degraded chunks are coded and have more strips than there are
-/// servers.
+/// Explains why waiting is futile if all degraded chunks are coded with more strips than there are servers.
 fn cannot_be_rebuilt(items: &[RepairItem], coded: &CodedRepairs, servers: usize) -> Option<String> {
     let lacking = items.iter().filter(|item| item.live < item.want);
     let codes = lacking.map(|item| coded.code(item.handle).filter(|code| code.strips() > servers));

@@ -29,8 +29,7 @@ pub fn unrestricted_key(name: String, pair: &KeyPair) -> NewS3Key {
     NewS3Key { name, id, secret, root: FileId::ROOT, write: true, ms: None }
 }
 
-/// Adds an S3 key limited to `root`. A generated key is written to a file; a key imported with `--from` is
-/// not.
+/// Adds an S3 key limited to `root`, and writes it to a file unless it was imported with `--from`.
 pub async fn add(client: &Client, new: &NewClient, root: FileId, json: bool) -> anyhow::Result<()> {
     let name = &new.name;
     let (pair, file) = match &new.from {

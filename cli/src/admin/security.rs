@@ -1,5 +1,4 @@
-//! `cairn admin security`: gives an open cluster certificates while it is in use, and then refuses callers without
-//! one.
+//! `cairn admin security`: introduces certificates in a running open cluster, and then enforces them.
 
 use crate::args::SecurityCommand;
 use crate::support::find_cluster::{self, DEFAULT_DIR, cluster_dir, is_listening, read_file};
@@ -32,7 +31,6 @@ pub async fn run(command: SecurityCommand, cluster: &Option<String>, json: bool)
     }
 }
 
-/// The name of a security mode in JSON output.
 pub fn name(security: Security) -> &'static str {
     match security {
         Security::Open => "open",
@@ -177,8 +175,7 @@ fn administrator(file: &ClientFile) -> anyhow::Result<Client> {
     Ok(Client::new(Config { deadline: TLS_REPLY_TIMEOUT, ..config })?)
 }
 
-/// The administrator's file left by an interrupted run, if the masters have adopted its certificate authority
-/// or are about to.
+/// The administrator's file from an interrupted run, if the masters have adopted its CA or are about to.
 async fn earlier_attempt(local: &LocalMaster) -> anyhow::Result<Option<ClientFile>> {
     if !local.administrator.exists() {
         ensure!(

@@ -27,8 +27,7 @@ pub async fn run(config: Config, number: Option<&str>, json: bool) -> anyhow::Re
     Ok(())
 }
 
-/// Fetches the slow requests of masters and stores from all masters, oldest first. Also returns the masters
-/// that did not reply.
+/// Returns the slow requests of masters and stores, oldest first, and the masters that did not reply.
 async fn collect(client: &Client) -> anyhow::Result<(Vec<ServerRequest>, Vec<String>)> {
     let statuses = client.statuses().await;
     let Some(latest) = no_leader::latest(&statuses) else {

@@ -50,8 +50,7 @@ fn latest(answers: &BTreeMap<u64, Status>) -> Option<&Status> {
     answers.values().max_by_key(|s| (s.term, s.leader == Some(s.id), s.applied))
 }
 
-/// Whether a quorum of masters replies and supports health reports, so that waiting for an election is
-/// worthwhile.
+/// Whether waiting for an election is worthwhile: a quorum replies, and supports health reports.
 fn can_elect_leader(answers: &BTreeMap<u64, Status>) -> bool {
     has_majority(answers) && latest(answers).is_some_and(|latest| latest.knows(Feature::Health))
 }
@@ -63,8 +62,7 @@ fn legacy_replica_problem(leader: &Status) -> Option<String> {
 }
 
 impl MasterAnswers {
-    /// Queries all masters concurrently: the configured masters, and any further members listed in their
-    /// replies.
+    /// Concurrently queries the configured masters, and any further masters listed in their replies.
     async fn query(config: &Config) -> anyhow::Result<MasterAnswers> {
         let client = Client::new(config.clone())?;
         let query = |addr: String| {

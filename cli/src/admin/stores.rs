@@ -87,8 +87,7 @@ pub async fn resolve_stores(client: &Client, name: StoreName) -> anyhow::Result<
     let mut stores = client.stores().await?;
     stores.retain(|store| store.server == server);
     ensure!(!stores.is_empty(), "{server}: no such chunkserver; `cairn admin servers` lists them");
-    // Put running stores first: the masters refuse to forget them, so the command fails before it changes
-    // anything.
+    // Running stores first: the masters refuse to forget them, so the command fails before any change.
     stores.sort_by_key(|store| !store.up);
     Ok(stores.iter().map(|store| store.store).collect())
 }

@@ -58,7 +58,6 @@ pub fn lines(report: &ErasureReport) -> Vec<String> {
     lines
 }
 
-/// The state of erasure coding as JSON.
 pub fn report_json(ErasureReport { coded, jobs, policies, waiting, .. }: &ErasureReport) -> Value {
     let waiting: Option<Vec<Value>> = waiting.as_ref().map(|all| {
         all.iter().map(|item| json!({"why": item.why, "chunks": item.chunks, "bytes": item.bytes})).collect()
@@ -72,7 +71,6 @@ pub fn role(code: ErasureCode, position: usize) -> &'static str {
     if position < code.data() { "data" } else { "parity" }
 }
 
-/// The display name of a strip, numbered from 1: `data strip 2`.
 pub fn name(code: ErasureCode, position: usize) -> String {
     format!("{} strip {}", role(code, position), position + 1)
 }

@@ -40,8 +40,7 @@ pub struct Options {
     pub json: bool,
 }
 
-/// Shows the table once, or refreshes it at each reporting interval. While refreshing, errors are displayed
-/// and the request is retried.
+/// Shows the table once, or refreshes it at each reporting interval and keeps going after errors.
 pub async fn run(client: &Client, Options { once, clients, json }: Options) -> anyhow::Result<()> {
     loop {
         let found = if clients { fetch_client_load(client).await } else { fetch_store_load(client).await };
@@ -119,7 +118,6 @@ fn truncate(text: &str, length: usize) -> String {
     }
 }
 
-/// The head of the table and its lines, each of at most 80 characters.
 fn lines(rows: &[Row]) -> Vec<String> {
     let head = format!(
         "{:>5} {:<15} {:>7} {:>8} {:>7} {:>7} {:>7} {:>8} {:>7}",

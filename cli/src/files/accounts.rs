@@ -4,7 +4,6 @@ use crate::support::output::{format_bytes, print, printable};
 use client::{Accounts, Client};
 use serde_json::json;
 
-/// Prints one line for the cluster, and one for each quota.
 pub async fn list(client: &Client, json: bool) -> anyhow::Result<()> {
     let all = client.accounts().await?;
     let quotas = all.quotas.iter().map(|item| (Some(printable(&item.path)), item.quota.bytes, item.accounts));

@@ -1,5 +1,4 @@
-//! The worker process of a mount, which serves FUSE requests. The keeper process starts it with its own
-//! arguments.
+//! A mount's worker process, which serves FUSE requests. It gets the arguments of its parent, the keeper.
 
 use crate::args::Mount;
 use crate::mount::{dev_fuse, options, resolve};
@@ -24,8 +23,7 @@ const LISTEN_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 pub fn run(args: Mount, cluster: &Option<String>, keeper: u32) -> anyhow::Result<()> {
     chunkserver::parent::die_with_parent(keeper);
-    // If the keeper executed this binary through a file descriptor, the process would be named after that
-    // number.
+    // If this binary was executed through a file descriptor, the process is named after that number.
     let _ = rustix::thread::set_name(c"cairn");
     // Avoid a deadlock in memory reclaim: the kernel may write back to this mount to free memory, so the
     // worker's allocations must not wait for that. Threads inherit this setting.
@@ -48,8 +46,7 @@ async fn serve(worker: &Worker, mut args: Mount, cluster: &Option<String>) -> an
     let (mut options, wait) = options::apply(&mut args)?;
     let mounted = worker.mounted()?;
     let (config, point) = match &mounted {
-        // A replacement worker does not resolve cluster and mount point again, since the arguments may be
-        // relative paths.
+        // A replacement worker cannot resolve cluster and mount point again: the paths may be relative.
         Some(config) => (Config { owner: find_cluster::process_owner()?, ..config.clone() }, PathBuf::new()),
         None => {
             if let Some(dir) = find_cluster::running_dir(cluster).filter(|_| args.source.is_none()) {

@@ -120,8 +120,7 @@ fn create_cluster(mut config: Config) -> anyhow::Result<()> {
     common_net::write_private(&file, toml::to_string(&administrator)?.as_bytes())
         .with_context(|| format!("write {}", file.display()))?;
     founding.write(&config.dir)?;
-    // Saving the credential is the commit point: it gives the master its identity. Before that, repeating the
-    // command starts from scratch.
+    // Commit point: the credential gives the master its identity. Until then, a rerun starts from scratch.
     master::credential::save(&config.dir, &credential)?;
     master::init(&config)?;
     println!(
@@ -217,7 +216,6 @@ fn outdated_heading(accepted: &AcceptedLoss) -> &'static str {
     }
 }
 
-/// What the administrator can do about outdated copies.
 fn outdated_advice(config: &Config, accepted: &AcceptedLoss) -> String {
     match accepted.changes {
         true => "Compare them with a backup of the files, and delete those that are of no use.".into(),

@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
-/// The configurations of the masters in a directory.
 pub fn masters(dir: &Path) -> Vec<master::config::Config> {
     let names = names(dir).unwrap_or_default().into_iter().filter(|name| name.starts_with('m'));
     names.filter_map(|name| master::config::Config::read(&dir.join(name).join("config.toml")).ok()).collect()

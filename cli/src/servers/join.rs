@@ -132,8 +132,7 @@ fn rejoin_master(args: &Up, given: &str, token: Option<Token>) -> anyhow::Result
     })
 }
 
-/// Rejects a token for another cluster. A malformed token is ignored, since a directory that has joined needs
-/// none.
+/// Rejects a token for another cluster. Ignores a malformed token, since an existing member needs none.
 fn check_cluster(dir: &Path, cluster: &str, given: &str) -> anyhow::Result<()> {
     match given.parse::<Token>() {
         Ok(token) if !cluster.is_empty() && token.cluster.to_string() != cluster => bail!(
@@ -268,8 +267,7 @@ fn current_membership(
     Ok(found)
 }
 
-/// Gives a chunkserver a new credential. The credential of its `former` identity is kept until the new
-/// certificate is issued.
+/// Gives a chunkserver a new credential. Its `former` credential is kept until the new one is issued.
 fn join_chunkserver(
     config: &chunkserver::config::Config,
     token: &Token,
@@ -328,7 +326,6 @@ fn join_as(token: &Token, role: Role, file: &Path) -> anyhow::Result<Principal> 
     Ok(joined?)
 }
 
-/// Requests the certificates of this host.
 async fn request_certificates(token: &Token, joining: &Joining) -> anyhow::Result<Admitted> {
     let (master, chunkserver) = (joining.file("master"), joining.file("chunkserver"));
     let master = match join(token, Role::Master { id: None }, &master).await {
@@ -370,8 +367,7 @@ async fn create_administrator(id: u64, master: &ClientFile, joining: &Joining) -
     Ok(file)
 }
 
-/// Starts the same command without the token, since every user of this host can see its command lines. Returns
-/// only after an error.
+/// Re-executes this command without the join token, since all local users can see command lines.
 pub fn continue_without_token() -> anyhow::Result<Infallible> {
     let args = without_token(std::env::args_os().skip(1));
     let error = Command::new(std::env::current_exe()?).args(args).exec();

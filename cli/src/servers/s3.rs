@@ -21,7 +21,6 @@ pub const READY_PREFIX: &str = "serving S3 on ";
 /// Length of the listen backlog. S3 clients open hundreds of connections at once.
 const BACKLOG: u32 = 4096;
 
-/// Serves until the process is asked to end.
 pub fn run(args: S3, cluster: &Option<String>) -> anyhow::Result<()> {
     if let Some(parent) = args.die_with_parent {
         chunkserver::parent::die_with_parent(parent);

@@ -79,8 +79,7 @@ fn security() -> anyhow::Result<Security> {
     }
 }
 
-/// Refuses a number of masters that differs from the cluster's. Only the existing masters can add or remove
-/// one.
+/// Rejects a `--masters` that differs from the cluster's count, which only the running masters can change.
 pub fn check_master_count(cluster: &Cluster, wanted: Option<u32>) -> anyhow::Result<()> {
     let masters = cluster.names()?.len() - cluster.chunkservers()?.len();
     match wanted {

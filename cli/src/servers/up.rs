@@ -195,8 +195,7 @@ fn limit_logs(dir: &Path) {
     }
 }
 
-/// Writes the present masters into `cluster.toml`, so that commands on this host also work while its own
-/// master is down.
+/// Saves the current masters in `cluster.toml`, so that commands work while this host's master is down.
 async fn record_masters(cluster: &Cluster, client: &Client) {
     let Ok(Ok(status)) = tokio::time::timeout(STATUS_TIMEOUT, client.status()).await else { return };
     let masters = status.masters.into_iter().map(|(_, addr, _)| addr).collect();
@@ -216,8 +215,7 @@ fn record_ready(dir: &Path, is_ready: bool) -> std::io::Result<()> {
     }
 }
 
-/// Reports a chunkserver's exit to the masters. Its supervisor process usually does that, but was killed,
-/// too.
+/// Reports a chunkserver's exit to the masters in place of its supervisor, which was killed, too.
 fn report_exit(cluster: &Cluster, name: &str) {
     if !name.starts_with("cs") {
         return;

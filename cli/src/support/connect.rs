@@ -25,8 +25,7 @@ where
         client.close().await;
         done
     });
-    // Let interrupted tasks clean up, with a timeout, since a thread that reads standard input or a pipe may
-    // never end.
+    // Let interrupted tasks clean up, but not for ever: a read of standard input or a pipe may never end.
     runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
     done
 }

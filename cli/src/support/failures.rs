@@ -1,5 +1,4 @@
-//! Failures of commands on many files. The command names each file that failed, continues with the others,
-//! and fails at its end.
+//! Error handling for commands on many files: report each failed file, continue, and fail at the end.
 
 use client::Error;
 use common::Code;
@@ -9,7 +8,6 @@ use std::io::ErrorKind;
 
 /// Counts files that failed, and names each on standard error at once.
 pub struct Failures {
-    /// The progress bar, which is on standard error, too.
     bar: ProgressBar,
     pub count: u64,
 }
@@ -19,7 +17,6 @@ impl Failures {
         Failures { bar, count: 0 }
     }
 
-    /// Prints a file that failed, and the reason.
     pub fn add(&mut self, what: impl fmt::Display) {
         self.count += 1;
         self.bar.suspend(|| eprintln!("cairn: {what}"));
@@ -81,8 +78,7 @@ fn affects_only_one_file(error: &anyhow::Error) -> bool {
     }
 }
 
-/// Rewords an error of the masters, which do not know what the user typed. Keeps the numeric code, which
-/// scripts may match.
+/// Rewords a master's error in terms of the user's input. Keeps the numeric code, which scripts may match.
 pub fn refusal(code: Code, why: impl fmt::Display) -> anyhow::Error {
     anyhow::anyhow!("{why} [{}]", code as u16)
 }

@@ -34,7 +34,6 @@ pub fn read_file(path: &Path) -> anyhow::Result<client::ClientFile> {
     client::read_client_file(path).map_err(anyhow::Error::msg)
 }
 
-/// The user and group of this process.
 pub fn process_owner() -> anyhow::Result<Owner> {
     let own = std::fs::metadata("/proc/self").context("look at /proc/self")?;
     Ok(Owner { uid: own.uid(), gid: own.gid() })

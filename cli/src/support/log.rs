@@ -23,8 +23,7 @@ use tracing_subscriber::fmt::MakeWriter;
 
 /// Capacity of the queue of log lines. Further lines are discarded and counted.
 const QUEUED_LINES_MAX: usize = 4096;
-/// The writer thread sleeps this long when the queue is empty, so that a burst of lines does not wake it for
-/// each line.
+/// The writer thread sleeps this long after emptying the queue, to avoid one wake-up per line.
 const IDLE_SLEEP: Duration = Duration::from_millis(1);
 /// How long a process that ends waits until its log is written.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -62,8 +61,7 @@ impl LineQueue {
     }
 }
 
-/// Writes the lines. Errors are ignored, since the disk may be full, and a report would have to be written,
-/// too.
+/// The writer thread's loop. Ignores errors, such as a full disk, since there is nowhere to report them.
 fn write(lines: &Receiver<Vec<u8>>, counts: &Counts, mut to: impl Write) {
     for line in lines {
         let _ = to.write_all(&line);

@@ -13,8 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 const NANOS_PER_SECOND: i64 = 1_000_000_000;
 
-/// Like `println!`, but ignores errors: a long-running process must not die because its output goes to a full
-/// disk.
+/// Like `println!`, but ignores errors, so that output to a full disk does not kill a long-running process.
 pub fn print_line(line: std::fmt::Arguments) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }
@@ -66,7 +65,6 @@ pub fn plural(count: u64, one: &str, many: &str) -> String {
     format!("{count} {}", if count == 1 { one } else { many })
 }
 
-/// A local path for display.
 pub fn printable_path(path: &Path) -> String {
     printable(path.as_os_str().as_bytes())
 }
@@ -147,7 +145,6 @@ pub fn print_as(json: bool, value: &Value, text: impl std::fmt::Display) {
     if json { print(value) } else { println!("{text}") }
 }
 
-/// Prints a value as one line of JSON.
 pub fn print(value: &Value) {
     println!("{value}");
 }

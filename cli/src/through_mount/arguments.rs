@@ -45,7 +45,6 @@ impl PathUse {
     }
 }
 
-/// A path of the command line.
 pub struct Argument<'a> {
     pub typed: &'a mut OsString,
     pub usage: PathUse,

@@ -25,7 +25,6 @@ pub struct Translator<'a> {
     confirmed: HashMap<PathBuf, Vec<u8>>,
 }
 
-/// The path in the cluster for a local one.
 struct Translated {
     path: Vec<u8>,
     /// Number of trailing path components that do not exist.
@@ -219,8 +218,7 @@ impl<'a> Translator<'a> {
     }
 }
 
-/// The `--root` arguments of the mount processes on this machine. Older mounts expose their root in no other
-/// way.
+/// The `--root` arguments of local mount processes. Older mounts expose their root in no other way.
 fn roots_of_running_mounts() -> Vec<Vec<u8>> {
     let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let lines = processes.filter_map(|process| std::fs::read(process.path().join("cmdline")).ok());

@@ -75,8 +75,7 @@ fn with_paths(command: Command) -> Command {
     command.mut_args(complete).mut_subcommands(with_paths)
 }
 
-/// Completes `typed` with cluster paths, if a master replies in time, and with local paths if `also_local` is
-/// set.
+/// Completes `typed` with cluster paths, if a master replies in time, and optionally with local paths.
 fn paths(typed: &OsStr, also_local: bool) -> Vec<CompletionCandidate> {
     let (cluster, plain) = (named_cluster(std::env::args_os()), without_backslashes(typed.as_bytes()));
     let names = completion_source(OsStr::from_bytes(&plain));

@@ -48,8 +48,7 @@ pub fn run(args: args::Drill, cluster: &Option<String>, json: bool) -> anyhow::R
     }
     let dir = args.dir.clone().unwrap_or_else(std::env::temp_dir);
     let binary = std::env::current_exe()?;
-    // Servers live only as long as the thread that starts them. That is the main thread, which runs the
-    // drill.
+    // Run drills on the main thread, since servers live only as long as the thread that starts them.
     let runtime = runtime()?;
     let mut outcomes = vec![];
     if is_watch {

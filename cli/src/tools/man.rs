@@ -4,7 +4,6 @@ use clap::Command;
 use std::io::Result;
 use std::path::Path;
 
-/// Writes a page for each command into a directory.
 pub fn write(command: Command, dir: &Path) -> Result<()> {
     let mut command = command.disable_help_subcommand(true);
     command.build();
@@ -12,8 +11,7 @@ pub fn write(command: Command, dir: &Path) -> Result<()> {
 }
 
 fn write_with_subcommands(command: &Command, dir: &Path) -> Result<()> {
-    // Use a space as the date. An empty date would be omitted, and the program's name would shift into its
-    // field.
+    // Use a space as the date: an empty date is omitted, and the program's name would take its field.
     let page = clap_mangen::Man::new(command.clone()).date(" ");
     let page = page.source(format!("Cairn {}", common::version())).manual("Cairn");
     let mut text = Vec::new();

@@ -136,7 +136,6 @@ fn run_scenario(
     Ok(failures.len())
 }
 
-/// Saves a failing plan and its trace.
 fn save(plan: &Plan, dir: &Path) -> anyhow::Result<String> {
     std::fs::create_dir_all(dir).with_context(|| format!("make {}", dir.display()))?;
     let name = format!("cairn-sim-{}-{}", plan.scenario, plan.seed);
@@ -146,8 +145,7 @@ fn save(plan: &Plan, dir: &Path) -> anyhow::Result<String> {
     Ok(format!("{} faults, {} writes each: {}", plan.faults.len(), plan.options.writes, path.display()))
 }
 
-/// Writes a text to NAME.ENDING. If that exists with another text, writes to NAME-2.ENDING instead, and so
-/// on.
+/// Writes `text` to NAME.ENDING, or to NAME-2.ENDING and so on if that file has other contents.
 fn write_unique(dir: &Path, name: &str, ending: &str, text: &str) -> anyhow::Result<PathBuf> {
     let mut path = dir.join(format!("{name}.{ending}"));
     for n in 2.. {

@@ -64,8 +64,7 @@ struct Copier {
     client: Client,
     options: CopyOptions,
     keep: Preserve,
-    /// The running copies. Each yields the source's id and the amount copied, or `None` if the target was up
-    /// to date.
+    /// Each running copy yields its source's id and the amount copied (`None` if already up to date).
     in_flight: ParallelFiles<(FileId, Option<Copied>)>,
     hard_links: HardLinks,
     /// The copied directories, with the original attributes that `finish` applies.
@@ -216,8 +215,7 @@ impl Copier {
         Ok(())
     }
 
-    /// Creates the deferred hard links, then sets the directories' attributes, since each new entry changes a
-    /// directory's times.
+    /// Creates the deferred hard links, then sets directory attributes, since new entries change mtimes.
     async fn finish(&mut self) -> anyhow::Result<()> {
         for (copy, to) in self.hard_links.take_waiting() {
             let Some(copy) = copy else {
@@ -260,8 +258,7 @@ impl Copier {
     }
 }
 
-/// Checks quotas, which count a copy in full. Disk space is not checked, since most of the data is shared
-/// with the original.
+/// Quotas count a copy in full. Disk space is not checked, since the copy shares most of its data.
 async fn check_quota(client: &Client, from: &[u8], to: &[u8]) -> anyhow::Result<()> {
     let length = client.usage(from).await.map_or(0, |usage| usage.bytes);
     free_space::check(client, to, &printable(from), Size { length, data: 0 }).await

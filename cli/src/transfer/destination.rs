@@ -1,5 +1,4 @@
-//! Where the data of a fetched file goes on this machine, and the temporary file that holds it until it is
-//! complete.
+//! The local destination of a download, and the temporary file that holds the data until it is complete.
 
 use crate::support::output::{eprint_line, printable_path};
 use crate::support::paths::SYMLINKS_MAX;
@@ -34,13 +33,11 @@ pub fn finish_overwriting() {
 pub enum Destination {
     /// A regular file gets this name, and replaces a file that has it.
     File(PathBuf),
-    /// A device, a pipe, or a file that a process has open: the data is written to it, and does not replace
-    /// it.
+    /// A device, pipe or open file descriptor, which is written to and not replaced.
     Stream(PathBuf),
 }
 
-/// What a path refers to. With `follow`, data goes to the target of a symbolic link; otherwise it replaces
-/// the link.
+/// Classifies a local path. With `follow`, data goes to a symbolic link's target instead of replacing it.
 pub fn find_destination(to: &Path, follow: bool) -> anyhow::Result<Destination> {
     let mut at = to.to_path_buf();
     for _ in 0..LINKS_MAX {
@@ -68,13 +65,11 @@ pub fn find_destination(to: &Path, follow: bool) -> anyhow::Result<Destination> 
     bail!("too many levels of symbolic links")
 }
 
-/// The directory that contains a path.
 pub fn dir_of(path: &Path) -> &Path {
     path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// A file or link with a temporary name in the directory of its final one. It is removed unless it gets the
-/// final name.
+/// A temporary file or link next to its destination. Removed on drop unless it was renamed.
 pub struct PartialFile {
     path: TempPath,
     to: PathBuf,
@@ -132,8 +127,7 @@ impl PartialFile {
             let whole = printable_path(&whole);
             return Err(error).context(format!("{to} has only a part of its new contents; {whole} has all"));
         }
-        // Only the file's owner may set its time. For other users, the next `get --update` fetches the file
-        // again.
+        // Only the owner may set the time. For other users, `get --update` will fetch the file again.
         let _ = to.set_times(FileTimes::new().set_modified(file.metadata()?.modified()?));
         Ok(())
     }

@@ -57,8 +57,7 @@ pub async fn check(client: &Client, to: &[u8], what: &str, size: Size) -> anyhow
         return Ok(());
     }
     let above = std::iter::successors(Some(to), |at| (*at != b"/").then(|| parent(at)));
-    // Ignore errors: a client limited to a directory cannot query all ancestors, and the target may not exist
-    // yet.
+    // Ignore errors: a client limited to a directory cannot query all ancestors, and `to` may be new.
     let usages = above.map(|dir| async move { Some((dir, client.usage(dir).await.ok()?)) });
     let usages: Vec<(&[u8], Usage)> = futures::future::join_all(usages).await.into_iter().flatten().collect();
     let replaced = usages.first().filter(|(at, _)| *at == to).map_or(0, |(_, usage)| usage.bytes);

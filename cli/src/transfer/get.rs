@@ -31,7 +31,6 @@ const PARTS_AHEAD: usize = 16;
 /// Size of writes to the local disk, in bytes.
 const WRITE_BYTES: usize = 256 * 1024;
 
-/// Where fetched files go.
 enum Target {
     Stdout,
     Path(PathBuf),
@@ -90,8 +89,7 @@ async fn total_bytes(client: &Client, sources: &[OsString]) -> Option<u64> {
     Some(bytes)
 }
 
-/// Whether the error means a dangling symbolic link, such as a link out of the cluster. False if the masters
-/// did not reply.
+/// Whether the error means a dangling symbolic link (as one out of the cluster is), and not a timeout.
 fn is_dangling_link(error: &anyhow::Error) -> bool {
     let code = error.downcast_ref::<client::Error>().map(client::Error::code);
     code.is_none_or(|code| matches!(code, Some(Code::NotFound | Code::NotADirectory | Code::BadName)))

@@ -192,7 +192,6 @@ async fn end_directory(client: &Client, dir: &Path, to: &[u8]) -> anyhow::Result
     client.set_attr(to, None, Some(mtime_ns(&meta))).await.with_context(about)
 }
 
-/// The mode that the copy of a local file or directory gets.
 fn mode_for(client: &Client, meta: &Metadata) -> u32 {
     let owner = client.owner();
     copied_mode(meta.mode(), (meta.uid(), meta.gid()) == (owner.uid, owner.gid))

@@ -13,8 +13,7 @@ pub fn is_running_cluster(dir: &Path) -> bool {
     matches!(ops::cluster::running_pid(dir), Ok(Some(_)))
 }
 
-/// Refuses to store a directory inside itself through a mount, or to store the directory of a running
-/// cluster.
+/// Refuses to store a directory inside itself through a mount, or to store a running cluster's directory.
 pub async fn refuse_put(client: &Client, from: &Path, to: &[u8]) -> anyhow::Result<()> {
     if is_running_cluster(from) {
         let from = printable_path(from);

@@ -41,8 +41,7 @@ pub(super) struct Files<'a> {
     entries: Vec<(Vec<u8>, Attr)>,
     /// Stack of the snapshot paths to visit after `entries`.
     snapshots: Vec<Vec<u8>>,
-    /// Chunks already visited. Tracked only if there are snapshots, which share most chunks with the live
-    /// files and with each other.
+    /// Chunks already visited. Tracked only with snapshots, which share most of their chunks.
     seen: Option<HashSet<ChunkHandle>>,
 }
 

@@ -37,7 +37,6 @@ impl Level {
     }
 }
 
-/// The result of one check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     pub level: Level,
@@ -172,7 +171,6 @@ pub fn file_system(kind: u64) -> Finding {
     Finding::new(level, "file system", name, remedy)
 }
 
-/// The durations of small durable writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WriteTimes {
     sorted: Vec<Duration>,

@@ -18,8 +18,7 @@ pub struct KeyPair {
 }
 
 impl KeyPair {
-    /// Generates a key pair with the lengths of AWS keys, which some programs require. No character needs
-    /// escaping in URLs.
+    /// Generates a URL-safe key pair with the lengths of AWS keys, which some programs require.
     pub fn random() -> KeyPair {
         let text = |len| Alphanumeric.sample_string(&mut rand::rng(), len);
         KeyPair { id: format!("CRN{}", text(17).to_ascii_uppercase()), secret: text(40) }
@@ -53,7 +52,6 @@ pub fn read(path: &Path) -> anyhow::Result<String> {
     Ok(text.trim_start_matches('\u{feff}').into())
 }
 
-/// The line that exports a variable.
 pub fn export_line(name: &str, value: &str) -> String {
     format!("export {name}={}\n", word(value))
 }

@@ -4,7 +4,6 @@ use super::truncate;
 use common::wire::figures::clients::ClientLoad;
 use serde_json::{Value, json};
 
-/// The head of the table, and its lines.
 pub fn lines(clients: &[ClientLoad]) -> Vec<String> {
     let line = |[name, from, program]: [&str; 3], [masters, stores, read, written]: [&str; 4]| {
         let (name, program) = (truncate(name, 16), truncate(program, 24));

@@ -64,8 +64,7 @@ async fn outage_warning(dir: &Path) -> Option<String> {
     blocked_writes_warning(&stores, &chunkservers.flat_map(|name| host::stores(dir, &name)).collect())
 }
 
-/// A warning if stopping this host's masters (`own`) would break the quorum. `answers` has the status of each
-/// running master.
+/// A warning if the running masters (`answers`) lose their quorum without this host's masters (`own`).
 fn quorum_warning(answers: &BTreeMap<u64, Status>, own: &[u64]) -> Option<String> {
     let status = common::no_leader::latest(answers)?;
     let is_shared = status.masters.iter().any(|(id, ..)| !own.contains(id));

@@ -34,8 +34,7 @@ pub fn dir_to_start(args: &Up, cluster: Option<&str>) -> anyhow::Result<PathBuf>
     }
 }
 
-/// The cluster directory that a `--cluster` value refers to. `None` for addresses and for credential files
-/// kept elsewhere.
+/// The cluster directory for a `--cluster` value. `None` for addresses and other clients' credential files.
 fn dir_of(named: &str) -> Option<PathBuf> {
     let path = Path::new(named);
     let parent = Path::new(".").join(path.parent().unwrap_or(Path::new("")));

@@ -30,7 +30,6 @@ pub fn warn_of_mounts(dir: &Path) {
     }
 }
 
-/// Prints where a master in this directory serves the dashboard.
 pub fn print_dashboard_url(dir: &Path) {
     if let Some(addr) = host::masters(dir).into_iter().find_map(|config| config.http) {
         print_line(format_args!("  watch it: http://{addr}/"));

@@ -42,8 +42,7 @@ pub fn check_masters(cluster: &Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Waits until the cluster is healthy. If that needs other hosts, which may start later, this returns `None`
-/// after a while.
+/// Waits until the cluster is healthy. Returns `None` after a timeout if other hosts have yet to start.
 pub async fn wait_until_healthy(cluster: &mut Cluster) -> anyhow::Result<Option<Client>> {
     if cluster::is_new(cluster.dir()) {
         return cluster.wait_until_healthy().await.map(Some);

@@ -10,7 +10,6 @@ const LOG_BYTES_MAX: u64 = 16 << 20;
 /// The standard error of this process, even after its file was renamed.
 const STDERR_PATH: &str = "/proc/self/fd/2";
 
-/// Whether a process limits the size of its log.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Rotation {
     /// No limit: the log is managed by whoever started the process.

@@ -29,8 +29,7 @@ impl HardLinks {
         self.copies.entry(original).and_modify(|(_, is_complete)| *is_complete = true);
     }
 
-    /// Takes the queued hard links as (path of the copy, path of the link). The former is `None` if the copy
-    /// failed.
+    /// Takes the queued hard links as (target, link path). The target is `None` if its copy failed.
     pub fn take_waiting(&mut self) -> Vec<(Option<Vec<u8>>, Vec<u8>)> {
         let copy = |file| self.copies.get(&file).filter(|(_, is_complete)| *is_complete);
         self.waiting.drain(..).map(|(file, to)| (copy(file).map(|(path, _)| path.clone()), to)).collect()
