@@ -25,7 +25,7 @@ pub(crate) mod strips;
 pub(crate) mod top;
 
 use crate::args::Admin;
-use crate::support::connect::{run_with_client, runtime};
+use crate::support::connect::{runtime, with_client};
 use crate::support::failures::with_remedy;
 use crate::support::find_cluster::find;
 use crate::support::paths::{follow, path};
@@ -49,7 +49,7 @@ pub fn run(command: Admin, cluster: &Option<String>, json: bool) -> anyhow::Resu
             if matches!(command, Admin::Servers | Admin::Top { .. } | Admin::Events { .. }) {
                 config.deadline = config.deadline.min(STATUS_TIMEOUT);
             }
-            run_with_client(config, |client| run_connected(client, command, json)).map_err(with_remedy)
+            with_client(config, |client| run_connected(client, command, json)).map_err(with_remedy)
         }
     }
 }

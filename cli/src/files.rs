@@ -17,7 +17,7 @@ use crate::support::paths::{
     FollowLinks, Target, existing_path, follow, join, name, parent, path, report_new_parents, resolve,
     with_parent_hint,
 };
-use crate::transfer::copy::{self, Preserve};
+use crate::transfer::copy::{self, Keep};
 use crate::transfer::{CopyOptions, get, put};
 use anyhow::{Context, bail, ensure};
 use client::{Attr, Client, Entry, FileKind};
@@ -42,7 +42,7 @@ pub async fn run(client: Client, command: Fs, json: bool) -> anyhow::Result<()> 
         Fs::Get { recursive, update, paths } => {
             get::get(client, CopyOptions { recursive, update }, &paths, json).await
         }
-        Fs::Cat { paths } => for_each_path(&paths, async |p| cat(&client, p).await).await,
+        Fs::Cat { paths } => for_each(&paths, async |p| cat(&client, p).await).await,
         Fs::Ls { long, owners, numeric, human_readable, recursive, path: p, help: _, all: _ } => {
             let owners = (owners || numeric).then(|| Owners::new(numeric));
             let form = match long || owners.is_some() {
@@ -52,12 +52,10 @@ pub async fn run(client: Client, command: Fs, json: bool) -> anyhow::Result<()> 
             };
             ls(&client, &existing_path(&client, &or_default_dir(&client, p)).await?, recursive, form).await
         }
-        Fs::Stat { paths } => for_each_path(&paths, async |p| stat(&client, p, json).await).await,
-        Fs::Mkdir { parents, paths } => {
-            for_each_path(&paths, async |p| mkdir(&client, p, parents).await).await
-        }
+        Fs::Stat { paths } => for_each(&paths, async |p| stat(&client, p, json).await).await,
+        Fs::Mkdir { parents, paths } => for_each(&paths, async |p| mkdir(&client, p, parents).await).await,
         Fs::Cp { archive, preserve, recursive, update, paths } => {
-            let keep = if archive || preserve { Preserve::Everything } else { Preserve::ModeAndTime };
+            let keep = if archive || preserve { Keep::Everything } else { Keep::ModeAndTime };
             copy::cp(client, CopyOptions { recursive: recursive || archive, update }, keep, &paths, json)
                 .await
         }
@@ -65,7 +63,7 @@ pub async fn run(client: Client, command: Fs, json: bool) -> anyhow::Result<()> 
         Fs::Ln { symbolic: true, force, target, name } => symlink(&client, &target, &name, force).await,
         Fs::Ln { symbolic: false, target, name, .. } => link(&client, &target, &name).await,
         Fs::Rm { recursive, force, paths } => {
-            for_each_path(&paths, async |p| rm(&client, recursive, force, p).await).await
+            for_each(&paths, async |p| rm(&client, recursive, force, p).await).await
         }
         Fs::Tree { path: p } => {
             tree::tree(&client, &existing_path(&client, &or_default_dir(&client, p)).await?, json).await
@@ -82,7 +80,7 @@ pub async fn run(client: Client, command: Fs, json: bool) -> anyhow::Result<()> 
             let file = Target::find(&client, &p, FollowLinks::ToAll).await?.path_for(b"", false)?;
             append(&client, &file, text, lines, json).await
         }
-        Fs::Touch { paths } => for_each_path(&paths, async |p| touch(&client, p).await).await,
+        Fs::Touch { paths } => for_each(&paths, async |p| touch(&client, p).await).await,
         Fs::Truncate { path: p, length } => {
             let (full, attr) = follow(&client, &p).await?;
             ensure_regular(&full, &attr)?;
@@ -107,7 +105,7 @@ fn or_default_dir(client: &Client, path: Option<OsString>) -> OsString {
 }
 
 /// Calls a function for each path. An error for one path does not prevent the others.
-async fn for_each_path(
+async fn for_each(
     paths: &[OsString],
     work: impl AsyncFn(&OsStr) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {

@@ -15,7 +15,7 @@ use args::{Cairn, Command, Fs};
 use clap::CommandFactory;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::process::ExitCode;
-use support::connect::run_with_client;
+use support::connect::with_client;
 use support::find_cluster::find;
 use support::log::{Log, Rotation};
 
@@ -139,9 +139,9 @@ fn run(mut args: Cairn) -> anyhow::Result<()> {
         Command::Node => sim::jsonl::run(std::io::BufReader::new(std::io::stdin()), std::io::stdout()),
         Command::Mount(options) => mount::run(options, &cluster),
         Command::S3(options) => servers::s3::run(options, &cluster),
-        Command::Fs(command) => run_with_client(find(&cluster)?, |client| files::run(client, command, json)),
+        Command::Fs(command) => with_client(find(&cluster)?, |client| files::run(client, command, json)),
         Command::Snapshot { command } => {
-            run_with_client(find(&cluster)?, |client| files::snapshot::run(client, command, json))
+            with_client(find(&cluster)?, |client| files::snapshot::run(client, command, json))
         }
         Command::Admin { command } => admin::run(command, &cluster, json),
         Command::Bench(bench) => tools::benchmark::run(&cluster, bench, json),

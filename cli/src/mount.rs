@@ -32,7 +32,7 @@ const MOUNT_TIMEOUT: Duration = Duration::from_secs(40);
 const LOG_NAME_BYTES_MAX: usize = 200;
 
 /// Counting of the entries hidden by a mount stops here, since a directory can have millions.
-const HIDDEN_ENTRIES_MAX: usize = 1000;
+const HIDDEN_MAX: usize = 1000;
 
 /// Mounts the cluster, and serves until it is unmounted or the process is interrupted.
 pub fn run(mut args: Mount, cluster: &Option<String>) -> anyhow::Result<()> {
@@ -187,12 +187,12 @@ fn prepare_mount_point(point: &Path) -> anyhow::Result<PathBuf> {
 /// A warning if the mount point is not empty, since the mount hides its entries.
 fn warning_of_hidden_entries(point: &Path) -> Option<String> {
     let entries = std::fs::read_dir(point).ok()?.flatten();
-    let names: Vec<_> = entries.take(HIDDEN_ENTRIES_MAX + 1).map(|entry| entry.file_name()).collect();
+    let names: Vec<_> = entries.take(HIDDEN_MAX + 1).map(|entry| entry.file_name()).collect();
     let (first, shown) = (names.iter().min()?, point.display());
     let what = match names.len() {
         1 => format!("{first:?}"),
-        count if count > HIDDEN_ENTRIES_MAX => {
-            format!("more than {HIDDEN_ENTRIES_MAX} entries, such as {first:?}")
+        count if count > HIDDEN_MAX => {
+            format!("more than {HIDDEN_MAX} entries, such as {first:?}")
         }
         count => format!("{count} entries, such as {first:?}"),
     };

@@ -15,7 +15,7 @@ mod translator;
 mod walk;
 
 use crate::args::{Cairn, Command, Fs};
-use crate::support::connect::run_with_client;
+use crate::support::connect::with_client;
 use crate::support::find_cluster::{self, DEFAULT_DIR};
 use crate::support::output::printable;
 use anyhow::{Context, bail};
@@ -112,7 +112,7 @@ pub fn translate(args: &mut Cairn) -> anyhow::Result<()> {
         here.base_path().with_context(|| printable(path.typed.as_bytes()))?;
     }
     let config = find_cluster::find_silently(&args.cluster)?;
-    run_with_client(config, async |client| replace(Translator::new(client, &table), &here, paths).await)
+    with_client(config, async |client| replace(Translator::new(client, &table), &here, paths).await)
 }
 
 async fn replace(
@@ -123,8 +123,8 @@ async fn replace(
     for path in paths {
         let new = async {
             match Path::new(path.typed).is_absolute() {
-                true => translator.absolute(path.typed, path.usage).await,
-                false => translator.relative(here.base_path()?, path.typed, path.usage).await,
+                true => translator.absolute(path.typed, path.how).await,
+                false => translator.relative(here.base_path()?, path.typed, path.how).await,
             }
         };
         *path.typed = new.await.with_context(|| printable(path.typed.as_bytes()))?;

@@ -38,12 +38,11 @@ pub struct CopyOptions {
 }
 
 /// The existing entries of a target directory in the cluster, for `--update`.
-#[derive(Default)]
 pub struct ExistingEntries(HashMap<Vec<u8>, Attr>);
 
 impl ExistingEntries {
-    pub async fn list(client: &Client, dir: &[u8], options: CopyOptions) -> ExistingEntries {
-        let listed = if options.update { client.list_exact(dir).await } else { Ok(vec![]) };
+    pub async fn list(client: &Client, dir: &[u8], is_needed: bool) -> ExistingEntries {
+        let listed = if is_needed { client.list_exact(dir).await } else { Ok(vec![]) };
         // Treat a missing directory as empty.
         let there = listed.unwrap_or_default().into_iter().filter(|entry| !entry.known.lacks_length());
         ExistingEntries(there.map(|entry| (entry.name, entry.known.attr)).collect())
@@ -72,12 +71,7 @@ pub async fn list_source(client: &Client, dir: &[u8], options: CopyOptions) -> c
 
 /// Fails if the source's length changed during the copy, which is possible while its last chunk is open.
 /// Short copies are not checked, since they reflect a very recent state.
-pub async fn ensure_same_length(
-    client: &Client,
-    attr: &Attr,
-    copied: u64,
-    began: Instant,
-) -> anyhow::Result<()> {
+pub async fn check_length(client: &Client, attr: &Attr, copied: u64, began: Instant) -> anyhow::Result<()> {
     if attr.open.is_some()
         && began.elapsed() > LONG_COPY
         && client.stat(&inode_path(attr.file)).await?.length != copied

@@ -96,12 +96,12 @@ impl Difference {
 }
 
 /// Host and data directory of each store, formatted as ` (host:/data)`.
-struct StoreLocations(BTreeMap<StoreId, String>);
+struct Locations(BTreeMap<StoreId, String>);
 
-impl StoreLocations {
-    async fn of(client: &Client) -> Result<StoreLocations, Error> {
+impl Locations {
+    async fn of(client: &Client) -> Result<Locations, Error> {
         let details = client.store_details().await?.into_iter();
-        Ok(StoreLocations(details.map(|(id, at)| (id, format!(" ({}:{})", at.host, at.dir))).collect()))
+        Ok(Locations(details.map(|(id, at)| (id, format!(" ({}:{})", at.host, at.dir))).collect()))
     }
 
     fn list(&self, stores: &[StoreId]) -> String {
@@ -148,7 +148,7 @@ pub async fn run(client: &Client, root: &[u8], options: Options) -> anyhow::Resu
         println!(
             "{}, {}, {} compared at every replica: {differ} differ, {damaged} damaged, {unread} could not be compared",
             plural(files, "file", "files"),
-            replicas::format_chunks(chunks),
+            replicas::chunk_count(chunks),
             format_bytes(bytes)
         );
         if coded > 0 {
@@ -164,18 +164,15 @@ pub async fn run(client: &Client, root: &[u8], options: Options) -> anyhow::Resu
     match (differ, damaged, unread) {
         (0, 0, 0) => Ok(()),
         (0, 0, _) => {
-            bail!(
-                "{} could not be compared; `cairn admin repair` may say why",
-                replicas::format_chunks(unread)
-            )
+            bail!("{} could not be compared; `cairn admin repair` may say why", replicas::chunk_count(unread))
         }
         (0, ..) => {
-            let chunks = replicas::format_chunks(damaged);
+            let chunks = replicas::chunk_count(damaged);
             bail!("{chunks} had damaged replicas or strips: audit again after `cairn admin repair --wait`")
         }
         _ => bail!(
             "{} replicas or strips that differ: docs/replace.md, \"Replicas that differ\", says what to do",
-            replicas::format_chunks_have(differ)
+            replicas::chunks_have(differ)
         ),
     }
 }
@@ -189,7 +186,7 @@ async fn audit_files(
     at: &mut Vec<u8>,
 ) -> anyhow::Result<()> {
     let throttle = ReadThrottle { rate: options.rate << 20, next: Mutex::new(Instant::now()) };
-    let places = StoreLocations::of(client).await?;
+    let places = Locations::of(client).await?;
     let mut files = Files::below(client, root, options.from.as_deref()).await?;
     while let Some(AuditedFile { path, chunks }) = files.next().await? {
         at.clone_from(&path);
@@ -358,7 +355,7 @@ fn print_unreadable(path: &[u8], handle: ChunkHandle, why: &str, json: bool) {
     print_as(json, &json!({"path": printable(path), "handle": handle.to_string(), "unread": why}), text);
 }
 
-fn print_damage(path: &[u8], found: &ComparedChunk, places: &StoreLocations, json: bool) {
+fn print_damage(path: &[u8], found: &ComparedChunk, places: &Locations, json: bool) {
     let ComparedChunk { handle, is_coded, damaged, intact_count, .. } = found;
     let path = printable(path);
     if json {
@@ -378,7 +375,7 @@ fn print_damage(path: &[u8], found: &ComparedChunk, places: &StoreLocations, jso
 fn print_difference(
     path: &[u8],
     found: &Difference,
-    places: &StoreLocations,
+    places: &Locations,
     repaired: Option<StoreId>,
     json: bool,
 ) {

@@ -1,6 +1,6 @@
 //! `cairn admin backup`: writes a copy of the masters' state to a file, completely or not at all.
 
-use crate::support::output::{format_bytes, format_time, print, with_seconds};
+use crate::support::output::{format_bytes, format_time, print_as, with_seconds};
 use crate::transfer::destination::{PartialFile, dir_of};
 use crate::transfer::until_interrupted;
 use anyhow::{Context, bail, ensure};
@@ -21,16 +21,12 @@ pub async fn run(client: &Client, path: &Path, replace: bool, json: bool) -> any
     let (part, file) = PartialFile::file(path)?;
     // If interrupted, an incomplete file is removed.
     let (bytes, made) = until_interrupted(write_verified(client, file, part, path, replace)).await?;
-    match json {
-        true => print(&with_seconds(
-            json!({"file": path.to_string_lossy(), "bytes": bytes, "cluster": made.cluster.to_string(),
-            "taken_ns": made.wall_ns, "term": made.term, "applied": made.index}),
-        )),
-        false => {
-            let (file, taken) = (path.display(), format_time(made.wall_ns));
-            println!("{file}: {}, the state of cluster {} at {taken} UTC", format_bytes(bytes), made.cluster);
-        }
-    }
+    let object = json!({"file": path.to_string_lossy(), "bytes": bytes, "cluster": made.cluster.to_string(),
+        "taken_ns": made.wall_ns, "term": made.term, "applied": made.index});
+    let (file, taken) = (path.display(), format_time(made.wall_ns));
+    let text =
+        format!("{file}: {}, the state of cluster {} at {taken} UTC", format_bytes(bytes), made.cluster);
+    print_as(json, &with_seconds(object), text);
     Ok(())
 }
 

@@ -263,10 +263,8 @@ async fn examine_network(targets: &CheckTargets, config: Config, report: &mut dy
         is_any_reachable |= connected.is_ok();
         report(judge::port(connected.err().as_ref()).about(addr));
     }
-    is_any_reachable |= targets
-        .masters
-        .iter()
-        .any(|addr| targets.listen_addrs.contains(addr) && find_cluster::is_listening(addr));
+    let mut local_masters = targets.masters.iter().filter(|addr| targets.listen_addrs.contains(addr));
+    is_any_reachable |= local_masters.any(|addr| find_cluster::is_listening(addr));
     let client = is_any_reachable.then(|| Client::new(Config { deadline: CONNECT_TIMEOUT, ..config }));
     let Some(Ok(client)) = client else {
         let remedy = "check that an NTP client runs: `timedatectl`";

@@ -10,18 +10,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Without `--since`, this many events are shown.
-const DEFAULT_COUNT: u32 = 100;
+const TAIL_COUNT: u32 = 100;
 /// Interval at which `--follow` polls for new events.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to wait for new or upgraded masters to enable the event log.
 const FEATURE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub async fn run(client: &Client, since_ns: Option<i64>, follow: bool, json: bool) -> anyhow::Result<()> {
-    let mut query = EventQuery {
-        after: 0,
-        since_ns: since_ns.unwrap_or(0),
-        last: since_ns.is_none().then_some(DEFAULT_COUNT),
-    };
+    let last = since_ns.is_none().then_some(TAIL_COUNT);
+    let mut query = EventQuery { after: 0, since_ns: since_ns.unwrap_or(0), last };
     let show = |events: Vec<Event>| match json {
         true => events.iter().for_each(|event| print(&as_json(event))),
         false => lines(&events).iter().for_each(|line| println!("{line}")),

@@ -1,6 +1,6 @@
 //! `cairn admin locks` and `cairn admin client evict`.
 
-use crate::support::output::{print, printable};
+use crate::support::output::{plural, print, print_as, printable};
 use anyhow::ensure;
 use client::{Client, LockItem};
 use common::LockRange;
@@ -59,12 +59,10 @@ pub async fn evict(client: &Client, mount: &str, json: bool) -> anyhow::Result<(
     );
     for ((name, holder), files) in holders {
         client.evict(holder).await?;
-        if json {
-            print(&json!({"mount": name, "holder": holder.to_string(), "files": files.len()}));
-        } else {
-            let files = if files.len() == 1 { "1 file".into() } else { format!("{} files", files.len()) };
-            println!("evicted {}: its locks in {files} are free", printable(name.as_bytes()));
-        }
+        let object = json!({"mount": name, "holder": holder.to_string(), "files": files.len()});
+        let files = plural(files.len() as u64, "file", "files");
+        let name = printable(name.as_bytes());
+        print_as(json, &object, format!("evicted {name}: its locks in {files} are free"));
     }
     Ok(())
 }

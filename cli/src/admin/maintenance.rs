@@ -74,10 +74,7 @@ fn show(verdict: &StopVerdict, is_forced: bool, json: bool) {
     let message = match who {
         Principal::Master(_) if is_safe => format!("{left}. Safe to stop: the other masters are a majority"),
         _ if is_safe => {
-            format!(
-                "{left}. Safe to stop: its {} enough other live replicas",
-                replicas::format_chunks_have(*chunks)
-            )
+            format!("{left}. Safe to stop: its {} enough other live replicas", replicas::chunks_have(*chunks))
         }
         _ if is_forced && *at_risk > 0 => {
             format!("{left}. While it is down, {lack}: some files may not be writable or readable")

@@ -92,10 +92,8 @@ pub async fn check_membership(
     let found: Vec<Option<MasterIdentity>> = futures::future::join_all(asked).await;
     // The leader has the current list of members. Without one, take the longest list.
     let identities = found.iter().flatten();
-    let group = identities
-        .clone()
-        .find(|m| m.leader == Some(m.id))
-        .or(identities.clone().max_by_key(|m| m.members.len()));
+    let leader = identities.clone().find(|m| m.leader == Some(m.id));
+    let group = leader.or(identities.max_by_key(|m| m.members.len()));
     let Findings { mut problems, mut notes } = Findings::default();
     for ((id, addr, _), found) in masters.iter().zip(&found) {
         let Some(found) = found else { continue };

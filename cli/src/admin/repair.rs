@@ -69,7 +69,7 @@ fn cannot_be_repaired(health: &Health, servers: usize) -> Option<String> {
     if health.lacking() == health.lost {
         return Some(format!(
             "{} no store left: delete their files, or restore them from a backup",
-            replicas::format_chunks_have(health.lost)
+            replicas::chunks_have(health.lost)
         ));
     }
     let want = lacking().map(|c| c.want).max()?;
@@ -134,7 +134,7 @@ pub async fn repair(client: &Client, wait: bool, all: bool, json: bool) -> anyho
             let problem = health.as_ref().and_then(replicas::problem);
             anyhow::ensure!(
                 lacking == 0,
-                problem.unwrap_or(format!("{} too few replicas", replicas::format_chunks_have(lacking)))
+                problem.unwrap_or(format!("{} too few replicas", replicas::chunks_have(lacking)))
             );
             return Ok(());
         }
@@ -152,7 +152,7 @@ pub async fn repair(client: &Client, wait: bool, all: bool, json: bool) -> anyho
                 }
                 lines.join("; ")
             }
-            _ => format!("being copied or moved: {}", replicas::format_chunks(count)),
+            _ => format!("being copied or moved: {}", replicas::chunk_count(count)),
         };
         waiting.report_and_sleep(what).await;
     }
@@ -275,7 +275,7 @@ fn drain_advice(store: StoreId, drain: &DrainItem) -> String {
         left => format!(
             "{store} is in service, and {} to leave {server}: `cairn admin drain {server} --wait` returns when it is empty. Then stop it, \
              and repeat the command",
-            replicas::format_chunks_have(left)
+            replicas::chunks_have(left)
         ),
     }
 }
@@ -299,7 +299,7 @@ pub async fn accept_loss(client: &Client, store: StoreId, yes: bool, json: bool)
     }
     println!(
         "{store} has replicas of {}. Without it, and without the stores that were declared lost before:",
-        replicas::format_chunks(loss.chunks)
+        replicas::chunk_count(loss.chunks)
     );
     println!("  {} have at least two live replicas", loss.chunks - loss.single - loss.lost - unreadable);
     println!("  {} have one live replica, which is complete", loss.single);
@@ -335,7 +335,7 @@ pub async fn accept_loss(client: &Client, store: StoreId, yes: bool, json: bool)
 /// Describes the data that remains on a server that is being drained.
 fn format_remaining(drain: &DrainItem) -> String {
     let copies = plural(drain.copies, "outdated copy", "outdated copies");
-    format!("{} to move, {copies} to delete", replicas::format_chunks(drain.chunks))
+    format!("{} to move, {copies} to delete", replicas::chunk_count(drain.chunks))
 }
 
 fn show_drains(items: &[client::DrainItem], stores: &[StoreInfo], json: bool) {
@@ -401,7 +401,7 @@ fn show_repairs(
     let copied = items.iter().filter(|i| i.target.is_some()).count();
     println!(
         "{} being repaired or moved, {copied} of them now:",
-        replicas::format_chunks(count.max(items.len() as u64))
+        replicas::chunk_count(count.max(items.len() as u64))
     );
     let shown = if all { items.len() } else { LISTED_CHUNKS_MAX };
     for i in items.iter().take(shown) {

@@ -5,12 +5,12 @@ use client::{Health, ReplicaView};
 use common::StoreId;
 use serde_json::{Value, json};
 
-pub fn format_chunks(count: u64) -> String {
+pub fn chunk_count(count: u64) -> String {
     plural(count, "chunk", "chunks")
 }
 
 /// A number of chunks, followed by "has" or "have".
-pub fn format_chunks_have(count: u64) -> String {
+pub fn chunks_have(count: u64) -> String {
     plural(count, "chunk has", "chunks have")
 }
 
@@ -35,7 +35,7 @@ pub fn total_chunks(health: &Health) -> u64 {
 pub fn lines(health: &Health) -> Vec<String> {
     let mut lines = vec![];
     for c in health.replicas.iter().filter(|c| c.live < c.want) {
-        let have = format_chunks_have(c.chunks);
+        let have = chunks_have(c.chunks);
         lines.push(match c.live {
             0 => format!("{have} no live replica (of {}): their bytes cannot be read", c.want),
             1 => format!("{have} 1 live replica of {}", c.want),
@@ -43,10 +43,10 @@ pub fn lines(health: &Health) -> Vec<String> {
         });
     }
     if health.lost > 0 {
-        lines.push(format!("{} no store left: the data is lost", format_chunks_have(health.lost)));
+        lines.push(format!("{} no store left: the data is lost", chunks_have(health.lost)));
     }
     if health.crowded > 0 {
-        let have = format_chunks_have(health.crowded);
+        let have = chunks_have(health.crowded);
         lines.push(format!(
             "{have} too many replicas or strips in one rack, although another rack has space: they will be moved"
         ));

@@ -104,14 +104,11 @@ impl MasterAnswers {
             _ => None,
         };
         let health = health.and_then(Result::ok);
-        let security = match &health {
-            Some(_) => client.within(LEADER_TIMEOUT, client.security()).await.and_then(Result::ok),
-            None => None,
-        };
-        let erasure = match &health {
-            Some(_) => client.within(LEADER_TIMEOUT, client.erasure(b"/")).await.and_then(Result::ok),
-            None => None,
-        };
+        let (mut security, mut erasure) = (None, None);
+        if health.is_some() {
+            security = client.within(LEADER_TIMEOUT, client.security()).await.and_then(Result::ok);
+            erasure = client.within(LEADER_TIMEOUT, client.erasure(b"/")).await.and_then(Result::ok);
+        }
         Ok(MasterAnswers { answers, versions, findings, health, security, erasure, refusal })
     }
 
@@ -224,7 +221,7 @@ pub async fn run(config: Config, json: bool) -> anyhow::Result<()> {
                 "term {}, {}, {}, {} of {} stores up, rules {}, digests {}",
                 s.term,
                 plural(s.files, "file", "files"),
-                replicas::format_chunks(s.chunks),
+                replicas::chunk_count(s.chunks),
                 s.stores.1,
                 s.stores.0,
                 s.rules.0,

@@ -33,12 +33,8 @@ pub async fn run(client: &Client, json: bool) -> anyhow::Result<()> {
     let mut rows: Vec<Row> = vec![];
     for info in &stores {
         let is_drained = drained.contains(&info.server);
-        rows.push(Row {
-            info,
-            details: details.get(&info.store),
-            is_drained,
-            scrub: scrubs.get(&info.store),
-        });
+        let scrub = scrubs.get(&info.store);
+        rows.push(Row { info, details: details.get(&info.store), is_drained, scrub });
     }
     if json {
         for row in &rows {
@@ -204,11 +200,8 @@ fn narrow_table(rows: &[Row]) -> Vec<String> {
             printable(s.rack.as_bytes())
         );
         let second = format!("{:14}{} at {}", "", location(*details), s.addr);
-        [
-            first,
-            second,
-            format!("{:14}scrub {}, scrubbed {}", "", scrub_progress(*scrub), last_scrub_age(*scrub)),
-        ]
+        let third = format!("{:14}scrub {}, scrubbed {}", "", scrub_progress(*scrub), last_scrub_age(*scrub));
+        [first, second, third]
     };
     std::iter::once(head).chain(rows.iter().flat_map(lines)).collect()
 }

@@ -1,6 +1,6 @@
 //! Describes erasure-coded chunks, which have strips instead of replicas, as text or JSON.
 
-use crate::admin::replicas::format_chunks;
+use crate::admin::replicas::chunk_count;
 use crate::support::output::{format_bytes, plural};
 use client::{Client, Code, ErasureCode, ErasureReport, RepairItem, ReplicaView};
 use common::wire::ChunkConfig;
@@ -40,7 +40,7 @@ pub fn lines(report: &ErasureReport) -> Vec<String> {
         count => format!(
             "erasure coding: {} in {}, stored in {}, which saves {}",
             format_bytes(coded.bytes),
-            format_chunks(count),
+            chunk_count(count),
             format_bytes(coded.stored_bytes),
             format_bytes(coded.saved_bytes())
         ),
@@ -52,7 +52,7 @@ pub fn lines(report: &ErasureReport) -> Vec<String> {
     match waiting {
         None => lines.push("  the leading master has not yet looked at all chunks".into()),
         Some(waiting) => lines.extend(waiting.iter().map(|item| {
-            format!("  {} in {} waiting: {}", format_bytes(item.bytes), format_chunks(item.chunks), item.why)
+            format!("  {} in {} waiting: {}", format_bytes(item.bytes), chunk_count(item.chunks), item.why)
         })),
     }
     lines

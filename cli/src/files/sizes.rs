@@ -1,7 +1,7 @@
 //! `cairn du`: the sizes of directories, the largest first.
 
 use crate::support::failures::Failures;
-use crate::support::output::{format_bytes, plural, print, printable};
+use crate::support::output::{format_bytes, plural, print_as, printable};
 use crate::support::paths::{existing_path, join};
 use client::{Client, Code, FileKind, Usage};
 use futures::{StreamExt, TryStreamExt};
@@ -26,14 +26,10 @@ pub async fn run(client: &Client, paths: &[OsString], depth: u32, json: bool) ->
     let [bytes_width, entries_width] =
         [0, 1].map(|n| sizes.iter().map(|size| size[n].len()).max().unwrap_or(0));
     for ((path, usage), [bytes, entries]) in all.iter().zip(sizes) {
-        let (path, quota) =
-            (printable(path), json!({"bytes": usage.quota.bytes, "entries": usage.quota.entries}));
-        match json {
-            true => {
-                print(&json!({"path": path, "bytes": usage.bytes, "entries": usage.entries, "quota": quota}))
-            }
-            false => println!("{bytes:>bytes_width$} in {entries:<entries_width$}  {path}"),
-        }
+        let path = printable(path);
+        let quota = json!({"bytes": usage.quota.bytes, "entries": usage.quota.entries});
+        let object = json!({"path": path, "bytes": usage.bytes, "entries": usage.entries, "quota": quota});
+        print_as(json, &object, format!("{bytes:>bytes_width$} in {entries:<entries_width$}  {path}"));
     }
     failures.end()
 }

@@ -36,7 +36,7 @@ struct DeletedContents<'a> {
     /// When an earlier directory with the same path was deleted. Entries deleted up to then are ignored.
     after_ns: u64,
     /// Whether the directory itself was restored, with the entries that it had when it was deleted.
-    is_dir_restored: bool,
+    with_dir: bool,
 }
 
 impl DeletedContents<'_> {
@@ -86,7 +86,7 @@ pub async fn run(client: &Client, from: &[u8], to: &[u8], json: bool) -> anyhow:
     let mut same = trash.iter().filter(|t| Route::of(&t.path) == Route::of(from)).rev().map(|t| t.log_ns);
     let (whole, before) = (same.next(), same.next());
     let mut contents =
-        DeletedContents { from, to, deleted: u64::MAX, after_ns: whole.unwrap_or(0), is_dir_restored: false };
+        DeletedContents { from, to, deleted: u64::MAX, after_ns: whole.unwrap_or(0), with_dir: false };
     // `rm -r` on a mount empties a directory with snapshots, but cannot delete it.
     let later = contents.by_target(trash.clone());
     let gone = missing_paths(client, later.keys().cloned()).await;
@@ -106,13 +106,12 @@ pub async fn run(client: &Client, from: &[u8], to: &[u8], json: bool) -> anyhow:
         if client.lookup(to).await?.kind != FileKind::Directory {
             return Ok(());
         }
-        contents =
-            DeletedContents { from, to, deleted, after_ns: before.unwrap_or(0), is_dir_restored: true };
+        contents = DeletedContents { from, to, deleted, after_ns: before.unwrap_or(0), with_dir: true };
     }
     let restored = restore(client, &contents).await?;
     if restored.count > 0 && !json {
         let what = plural(restored.count, "entry that was", "entries that were");
-        match contents.is_dir_restored {
+        match contents.with_dir {
             true => println!("also restored {what} deleted with {}", printable(from)),
             false => println!("restored {what} deleted in {}", printable(from)),
         }
@@ -167,7 +166,7 @@ async fn restore(client: &Client, contents: &DeletedContents<'_>) -> anyhow::Res
             match done {
                 Ok(()) => count += 1,
                 // The entry is an older version of a file that was restored with the directory.
-                Err(error) if contents.is_dir_restored && error.code() == Some(Code::Exists) => {}
+                Err(error) if contents.with_dir && error.code() == Some(Code::Exists) => {}
                 Err(error) => failed.push((path.clone(), error)),
             }
             tried.insert(path);
@@ -194,13 +193,8 @@ mod tests {
 
     #[test]
     fn only_what_was_in_the_directory_is_restored_in_it() {
-        let contents = DeletedContents {
-            from: b"/d",
-            to: b"/back/",
-            deleted: 60 * S,
-            after_ns: 20 * S,
-            is_dir_restored: true,
-        };
+        let contents =
+            DeletedContents { from: b"/d", to: b"/back/", deleted: 60 * S, after_ns: 20 * S, with_dir: true };
         let target = |path: &str, at| contents.target(&entry(path, at));
         assert_eq!(target("/d/a", 60), Some(b"/back/a".into()));
         assert_eq!(target("/back/sub/a", 21), Some(b"/back/sub/a".into()));
@@ -209,15 +203,14 @@ mod tests {
         {
             assert_eq!(target(path, at), None, "{path}");
         }
-        let root =
-            DeletedContents { from: b"/", to: b"/", deleted: 60 * S, after_ns: 0, is_dir_restored: true };
+        let root = DeletedContents { from: b"/", to: b"/", deleted: 60 * S, after_ns: 0, with_dir: true };
         assert_eq!(root.target(&entry("/a", 1)), Some(b"/a".into()));
     }
 
     #[test]
     fn a_directory_comes_before_what_was_deleted_in_it() {
         let contents =
-            DeletedContents { from: b"/d", to: b"/d", deleted: 60 * S, after_ns: 0, is_dir_restored: true };
+            DeletedContents { from: b"/d", to: b"/d", deleted: 60 * S, after_ns: 0, with_dir: true };
         let trash = ["/d/sub/a", "/d/sub/deep/b", "/d/sub", "/d/subs", "/d/other/c"];
         let entries = contents.by_target(trash.map(|path| entry(path, 50)).into());
         let first: Vec<_> = outermost(&entries).into_iter().map(|(path, _)| path).collect();

@@ -175,7 +175,7 @@ pub fn master(config: &master::config::Config, given: &str) -> anyhow::Result<()
         check_cluster(&config.dir, &own.cluster, given)?;
         check_master(config, &own)?;
         // An earlier attempt may have been interrupted after the masters had admitted this master.
-        return master::init(&config_with_identity(config, &own)?);
+        return master::init(&with_identity(config, &own)?);
     }
     if !config.initial.is_empty() {
         bail!("initial: leave it out of the configuration of a master that joins a cluster");
@@ -186,7 +186,7 @@ pub fn master(config: &master::config::Config, given: &str) -> anyhow::Result<()
     }
     master::prepare(config)?;
     join_as(&token, Role::Master { id: Some(config.id).filter(|id| *id > 0) }, &file)?;
-    master::init(&config_with_identity(config, &read_file(&file)?)?)
+    master::init(&with_identity(config, &read_file(&file)?)?)
 }
 
 /// Refuses the directory of a master that was removed: it cannot return under its id.
@@ -204,7 +204,7 @@ fn check_master(config: &master::config::Config, own: &ClientFile) -> anyhow::Re
 }
 
 /// The configuration of a master with the id and cluster of its credential.
-fn config_with_identity(
+fn with_identity(
     config: &master::config::Config,
     own: &ClientFile,
 ) -> anyhow::Result<master::config::Config> {

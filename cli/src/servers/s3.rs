@@ -3,7 +3,7 @@
 use crate::admin::s3_keys;
 use crate::args::s3::S3;
 use crate::support::background;
-use crate::support::connect::run_with_client;
+use crate::support::connect::with_client;
 use crate::support::find_cluster;
 use crate::support::output::print_line;
 use anyhow::{anyhow, ensure};
@@ -31,7 +31,7 @@ pub fn run(args: S3, cluster: &Option<String>) -> anyhow::Result<()> {
         args.listen
     );
     let config = Config { deadline: MASTERS_LIMIT, ..find_cluster::find(cluster)? };
-    run_with_client(config, |client| serve(client, args))
+    with_client(config, |client| serve(client, args))
 }
 
 async fn serve(client: Client, args: S3) -> anyhow::Result<()> {

@@ -23,7 +23,7 @@ use ops::cluster::{self, Cluster, Spec};
 use ops::shell::word;
 use s3_gateway::{Gateway, NO_GATEWAY_MESSAGE};
 use start::{accept_size, reduced_replication, set_up_new_cluster, start};
-use started::{NOT_JOINED_MESSAGE, WAITING_MESSAGE};
+use started::{JOIN_ERROR, WAITING_MESSAGE};
 use std::io::{IsTerminal, Write};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -253,7 +253,7 @@ fn detach(args: &Up) -> anyhow::Result<()> {
     for line in output.lines().filter(|line| line.starts_with("cairn: ")) {
         eprint_line(format_args!("{line}"));
     }
-    if output.contains(NOT_JOINED_MESSAGE) {
+    if output.contains(JOIN_ERROR) {
         bail!("its servers keep trying; `cairn down --dir {}` stops them", word(&args.dir));
     }
     if !output.contains(WAITING_MESSAGE) {
@@ -266,10 +266,8 @@ fn detach(args: &Up) -> anyhow::Result<()> {
         print_dashboard_url(&args.dir);
     }
     let others_join = is_for_several_hosts(args);
-    warn_of_few_replicas(
-        reduced_replication(&args.dir)?.filter(|_| is_new && !others_join),
-        is_new && others_join,
-    );
+    let replicas = reduced_replication(&args.dir)?.filter(|_| is_new && !others_join);
+    warn_of_few_replicas(replicas, is_new && others_join);
     // Print the join token from this process, so that it stays out of the background process's log.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {

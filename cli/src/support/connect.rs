@@ -10,10 +10,7 @@ pub fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
     Ok(tokio::runtime::Builder::new_multi_thread().enable_all().build()?)
 }
 
-pub fn run_with_client<F>(
-    config: client::Config,
-    work: impl FnOnce(client::Client) -> F,
-) -> anyhow::Result<()>
+pub fn with_client<F>(config: client::Config, work: impl FnOnce(client::Client) -> F) -> anyhow::Result<()>
 where
     F: Future<Output = anyhow::Result<()>>,
 {

@@ -16,7 +16,7 @@ pub enum FinalSymlink {
     /// The command follows a link to a directory, and replaces any other link.
     FollowedToDirectory,
     /// The command reads the link's target, but names the result after the link.
-    FollowedKeepingName,
+    ReadThrough,
 }
 
 /// What a command does with a path.
@@ -31,7 +31,7 @@ pub struct PathUse {
 
 const INSPECTS: PathUse = PathUse { link: FinalSymlink::NotFollowed, changes: false, in_trash: false };
 const READS: PathUse = PathUse { link: FinalSymlink::Followed, ..SHOWS };
-const FETCHES: PathUse = PathUse { link: FinalSymlink::FollowedKeepingName, ..SHOWS };
+const FETCHES: PathUse = PathUse { link: FinalSymlink::ReadThrough, ..SHOWS };
 const CHANGES_NAME: PathUse = PathUse { changes: true, ..SHOWS };
 const CHANGES: PathUse = PathUse { link: FinalSymlink::Followed, ..CHANGES_NAME };
 const CREATES_INSIDE: PathUse = PathUse { link: FinalSymlink::FollowedToDirectory, ..CHANGES_NAME };
@@ -47,18 +47,18 @@ impl PathUse {
 
 pub struct Argument<'a> {
     pub typed: &'a mut OsString,
-    pub usage: PathUse,
+    pub how: PathUse,
 }
 
 impl Argument<'_> {
     /// The Cairn mount into which the path leads, if the path is absolute.
     pub fn entered_mount<'t>(&self, table: &'t Table) -> Option<&'t Mount> {
-        walk::entered_mount(table, self.typed, self.usage.follows_local_link())
+        walk::entered_mount(table, self.typed, self.how.follows_local_link())
     }
 }
 
-fn used_as<'a>(paths: impl IntoIterator<Item = &'a mut OsString>, usage: PathUse) -> Vec<Argument<'a>> {
-    paths.into_iter().map(|typed| Argument { typed, usage }).collect()
+fn used_as<'a>(paths: impl IntoIterator<Item = &'a mut OsString>, how: PathUse) -> Vec<Argument<'a>> {
+    paths.into_iter().map(|typed| Argument { typed, how }).collect()
 }
 
 fn concat<'a>(mut first: Vec<Argument<'a>>, second: Vec<Argument<'a>>) -> Vec<Argument<'a>> {
@@ -95,12 +95,12 @@ fn fs_paths(command: &mut Fs) -> Vec<Argument<'_>> {
         Fs::Put { paths, .. } => used_as(paths.last_mut(), CHANGES),
         Fs::Get { paths, recursive, .. } => {
             let sources = paths.len().saturating_sub(1).max(1);
-            let usage = match paths.get(sources) {
+            let how = match paths.get(sources) {
                 Some(to) if is_stdout(to) => READS,
                 _ if *recursive => INSPECTS,
                 _ => FETCHES,
             };
-            used_as(paths.iter_mut().take(sources), usage)
+            used_as(paths.iter_mut().take(sources), how)
         }
         Fs::Cat { paths } => used_as(paths, READS),
         Fs::Ls { path, .. } | Fs::Tree { path } => used_as(path, INSPECTS),
@@ -113,9 +113,9 @@ fn fs_paths(command: &mut Fs) -> Vec<Argument<'_>> {
         },
         Fs::Mv { from, to, .. } => concat(used_as([from], CHANGES_NAME), used_as([to], CREATES_INSIDE)),
         Fs::Ln { symbolic, target, name, .. } => {
-            let usage = if names_directory(name) { CREATES_INSIDE } else { CHANGES_NAME };
+            let how = if names_directory(name) { CREATES_INSIDE } else { CHANGES_NAME };
             // The target of a symbolic link is only text.
-            concat(used_as((!*symbolic).then_some(target), CHANGES_NAME), used_as([name], usage))
+            concat(used_as((!*symbolic).then_some(target), CHANGES_NAME), used_as([name], how))
         }
         Fs::Rm { paths, .. } | Fs::Touch { paths } => used_as(paths, CHANGES_NAME),
         Fs::Append { path, .. } | Fs::Truncate { path, .. } => used_as([path], CHANGES),

@@ -48,26 +48,20 @@ impl<'a> Translator<'a> {
     }
 
     /// Translates a path that begins at a directory in a mount.
-    pub async fn relative(
-        &mut self,
-        start: &Path,
-        typed: &OsStr,
-        usage: PathUse,
-    ) -> anyhow::Result<OsString> {
-        Ok(self.translate(start, typed, usage).await?.with_suffix_of(typed))
+    pub async fn relative(&mut self, start: &Path, typed: &OsStr, how: PathUse) -> anyhow::Result<OsString> {
+        Ok(self.translate(start, typed, how).await?.with_suffix_of(typed))
     }
 
     /// Translates an absolute path that leads into a mount, unless the same path exists in the cluster. If
     /// only a prefix that includes the mount point exists there, as for a new file, the reading with fewer
     /// missing components wins.
-    pub async fn absolute(&mut self, typed: &OsStr, usage: PathUse) -> anyhow::Result<OsString> {
+    pub async fn absolute(&mut self, typed: &OsStr, how: PathUse) -> anyhow::Result<OsString> {
         let own = paths::path(typed);
         let (existing, missing) = self.existing_part(&own).await?;
-        if missing == 0 || usage.in_trash && self.client.trash().await?.iter().any(|entry| entry.path == own)
-        {
+        if missing == 0 || how.in_trash && self.client.trash().await?.iter().any(|entry| entry.path == own) {
             return Ok(typed.into());
         }
-        let translated = self.translate(Path::new("/"), typed, usage).await;
+        let translated = self.translate(Path::new("/"), typed, how).await;
         // For error messages: a path from the root's inode, which is never taken for a path through a mount.
         let from_root = word(OsStr::from_bytes(&[&inode_path(FileId::ROOT)[..], &own].concat())).to_string();
         if entered_mount(self.table, OsStr::from_bytes(existing), true).is_none() {
@@ -80,7 +74,7 @@ impl<'a> Translator<'a> {
             return Ok(typed.into());
         };
         let shown = printable(&translated.path);
-        if missing == 1 && usage.changes {
+        if missing == 1 && how.changes {
             bail!(
                 "through the mount this is {shown}, but the cluster has a directory {}, too; write {} or {from_root}",
                 printable(existing),
@@ -117,23 +111,21 @@ impl<'a> Translator<'a> {
         }
     }
 
-    async fn translate(&mut self, start: &Path, typed: &OsStr, usage: PathUse) -> anyhow::Result<Translated> {
+    async fn translate(&mut self, start: &Path, typed: &OsStr, how: PathUse) -> anyhow::Result<Translated> {
         let table = self.table;
-        let follows = |link: &Path| match usage.link {
-            _ if table.cluster_at(link).is_none() => usage.follows_local_link(),
+        let follows = |link: &Path| match how.link {
+            _ if table.cluster_at(link).is_none() => how.follows_local_link(),
             FinalSymlink::Followed => true,
             FinalSymlink::FollowedToDirectory => link.is_dir(),
-            FinalSymlink::NotFollowed | FinalSymlink::FollowedKeepingName => {
-                !usage.changes && names_directory(typed)
-            }
+            FinalSymlink::NotFollowed | FinalSymlink::ReadThrough => !how.changes && names_directory(typed),
         };
         let place = walk(start, typed, follows)?;
         let translated = self.cluster_path(&place).await?;
         // The command would follow this link by the cluster's rules, in which `/` is the root of the cluster.
-        if usage.link != FinalSymlink::NotFollowed
+        if how.link != FinalSymlink::NotFollowed
             && place.found.is_symlink()
             && let Ok((there, attr)) = paths::follow(&self.client, OsStr::from_bytes(&translated.path)).await
-            && (usage.link == FinalSymlink::FollowedKeepingName || attr.kind == FileKind::Directory)
+            && (how.link == FinalSymlink::ReadThrough || attr.kind == FileKind::Directory)
             && !self.cluster_path(&walk(start, typed, |_| true)?).await.is_ok_and(|here| here.path == there)
         {
             bail!(
@@ -168,9 +160,7 @@ impl<'a> Translator<'a> {
         let identity =
             Identity::of_mount(&mount.point).with_context(|| format!("ask the mount at {point}"))?;
         let own = self.client.cluster_id();
-        if let Some(other) =
-            identity.as_ref().map(|identity| identity.cluster).filter(|cluster| *cluster != own)
-        {
+        if let Some(other) = identity.as_ref().map(|identity| identity.cluster).filter(|id| *id != own) {
             bail!(
                 "{point} is a mount of cluster {other}, but this command uses cluster {own}; \
                  name the mount's cluster with --cluster"

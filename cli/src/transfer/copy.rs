@@ -14,8 +14,8 @@ use crate::support::paths::{
 use crate::transfer::free_space::{self, Size};
 use crate::transfer::parallel_files::ParallelFiles;
 use crate::transfer::{
-    CopyOptions, ExistingEntries, copied_mode, ensure_same_length, format_file_counts, list_source,
-    make_directory, until_interrupted,
+    CopyOptions, ExistingEntries, check_length, copied_mode, format_file_counts, list_source, make_directory,
+    until_interrupted,
 };
 use anyhow::{Context, bail};
 use client::{Attr, Client, Copied, DirEntry, FileKind};
@@ -29,7 +29,7 @@ use std::time::Instant;
 
 /// What a copy keeps of its original, beside the contents.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Preserve {
+pub enum Keep {
     /// New files get the original's mode and modification time, and belong to the user who copies.
     ModeAndTime,
     /// Owner, mode, times, hard links and extended attributes.
@@ -42,7 +42,7 @@ pub enum Preserve {
 pub async fn cp(
     client: Client,
     options: CopyOptions,
-    keep: Preserve,
+    keep: Keep,
     paths: &[OsString],
     json: bool,
 ) -> anyhow::Result<()> {
@@ -63,7 +63,7 @@ pub async fn cp(
 struct Copier {
     client: Client,
     options: CopyOptions,
-    keep: Preserve,
+    keep: Keep,
     /// Each running copy yields its source's id and the amount copied (`None` if already up to date).
     in_flight: ParallelFiles<(FileId, Option<Copied>)>,
     hard_links: HardLinks,
@@ -78,7 +78,7 @@ struct Copier {
 }
 
 impl Copier {
-    fn new(client: Client, options: CopyOptions, keep: Preserve) -> Copier {
+    fn new(client: Client, options: CopyOptions, keep: Keep) -> Copier {
         Copier {
             client,
             options,
@@ -142,11 +142,7 @@ impl Copier {
         while let Some((from, to)) = left.pop() {
             let begun = self.failures.ok_or_print(begin_directory(&client, &from, &to, options).await)?;
             let Some((attr, entries, is_new)) = begun else { continue };
-            let present = if is_new {
-                ExistingEntries::default()
-            } else {
-                ExistingEntries::list(&client, &to, options).await
-            };
+            let present = ExistingEntries::list(&client, &to, options.update && !is_new).await;
             for DirEntry { name, known, .. } in entries {
                 let (from, to) = (join(&from, &name), join(&to, &name));
                 let Attr { kind, length, mtime_ns, target, .. } = &known.attr;
@@ -161,7 +157,7 @@ impl Copier {
                 };
                 self.begin_file(from, known.attr, to, is_present).await?;
             }
-            if is_new || self.keep != Preserve::ModeAndTime {
+            if is_new || self.keep != Keep::ModeAndTime {
                 self.directories.push((to, attr));
             }
         }
@@ -176,7 +172,7 @@ impl Copier {
         to: Vec<u8>,
         is_present: bool,
     ) -> anyhow::Result<()> {
-        if self.keep != Preserve::ModeAndTime && self.hard_links.defer_if_seen(&attr, &to) {
+        if self.keep != Keep::ModeAndTime && self.hard_links.defer_if_seen(&attr, &to) {
             return Ok(());
         }
         if is_present {
@@ -189,11 +185,11 @@ impl Copier {
         }
         let (client, keep) = (self.client.clone(), self.keep);
         self.in_flight.spawn(attr.length, async move {
-            if keep == Preserve::Snapshot && !restore::prepare(&client, &attr, &to).await? {
+            if keep == Keep::Snapshot && !restore::prepare(&client, &attr, &to).await? {
                 return Ok((attr.file, None));
             }
             let copied = copy_file(&client, &from, &attr, &to).await?;
-            if keep != Preserve::ModeAndTime {
+            if keep != Keep::ModeAndTime {
                 attributes::preserve(&client, &attr, &to).await?;
             }
             Ok((attr.file, Some(copied)))
@@ -231,11 +227,9 @@ impl Copier {
         }
         while let Some((dir, attr)) = self.directories.pop() {
             let done = match self.keep {
-                Preserve::ModeAndTime => (self.client.set_attr(&dir, None, Some(attr.mtime_ns)).await)
+                Keep::ModeAndTime => (self.client.set_attr(&dir, None, Some(attr.mtime_ns)).await)
                     .with_context(|| format!("set the time of {}", printable(&dir))),
-                Preserve::Everything | Preserve::Snapshot => {
-                    attributes::preserve(&self.client, &attr, &dir).await
-                }
+                Keep::Everything | Keep::Snapshot => attributes::preserve(&self.client, &attr, &dir).await,
             };
             self.failures.ok_or_print(done)?;
         }
@@ -270,7 +264,7 @@ async fn copy_file(client: &Client, from: &[u8], attr: &Attr, to: &[u8]) -> anyh
             let began = Instant::now();
             let copied = with_parent_hint(client, to, client.copy(attr, to).await).await;
             let copied = copied.with_context(|| format!("copy {}", printable(from)))?;
-            ensure_same_length(client, attr, copied.bytes, began).await.with_context(|| printable(from))?;
+            check_length(client, attr, copied.bytes, began).await.with_context(|| printable(from))?;
             return Ok(copied);
         }
         FileKind::Symlink => client.symlink(to, &attr.target).await.with_context(|| printable(to))?,

@@ -8,7 +8,7 @@ use crate::transfer::destination::{Destination, PartialFile, dir_of, find_destin
 use crate::transfer::parallel_files::ParallelFiles;
 use crate::transfer::self_copy;
 use crate::transfer::{
-    CopyOptions, TransferProgress, copied_mode, ensure_same_length, list_source, until_interrupted,
+    CopyOptions, TransferProgress, check_length, copied_mode, list_source, until_interrupted,
 };
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
@@ -278,7 +278,7 @@ async fn get_file(client: &Client, attr: Attr, place: Destination, bar: Progress
     bar.inc(file.len() - at);
     keep_attributes(&local, &attr)?;
     tokio::task::spawn_blocking(move || partial.replace(local)).await??;
-    ensure_same_length(client, &attr, file.len(), began).await?;
+    check_length(client, &attr, file.len(), began).await?;
     Ok(file.len())
 }
 

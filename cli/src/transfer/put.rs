@@ -119,11 +119,7 @@ async fn put_tree(
     while let Some((dir, to)) = dirs.pop() {
         let begun = total.failures.ok_or_print(begin_directory(client, &dir, &to).await)?;
         let Some((listing, is_new)) = begun else { continue };
-        let present = if is_new {
-            ExistingEntries::default()
-        } else {
-            ExistingEntries::list(client, &to, options).await
-        };
+        let present = ExistingEntries::list(client, &to, options.update && !is_new).await;
         for entry in listing {
             let entry = entry.with_context(|| format!("read {}", printable_path(&dir)));
             let Some(entry) = total.failures.ok_or_print(entry)? else { break };

@@ -1,6 +1,6 @@
 //! Audits an erasure-coded chunk: the checksums of each strip, and whether the parity matches the data.
 
-use super::{ComparedChunk, Comparison, ReadThrottle, StoreLocations};
+use super::{ComparedChunk, Comparison, Locations, ReadThrottle};
 use crate::admin::strips::strip_bytes;
 use crate::support::output::{print_as, printable};
 use bytes::Bytes;
@@ -45,7 +45,7 @@ impl WrongParity {
         }
     }
 
-    pub fn print(&self, path: &[u8], places: &StoreLocations, rebuild: RebuildStatus, json: bool) {
+    pub fn print(&self, path: &[u8], places: &Locations, rebuild: RebuildStatus, json: bool) {
         let (path, handle, at) = (printable(path), self.config.handle, self.at);
         let wrong = places.list(&self.wrong);
         let verdict = match rebuild {

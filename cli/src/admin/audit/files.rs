@@ -52,10 +52,8 @@ impl<'a> Files<'a> {
         let (root, mut snapshots) = (PathOrder::of(root), vec![]);
         if !root.is_in_snapshot {
             for snapshot in client.snapshots().await? {
-                let (of, top) = (
-                    PathOrder::of(&snapshot.path),
-                    join(&join(&snapshot.path, SNAPSHOT_DIR), &snapshot.name),
-                );
+                let of = PathOrder::of(&snapshot.path);
+                let top = join(&join(&snapshot.path, SNAPSHOT_DIR), &snapshot.name);
                 if root.is_prefix_of(&of) {
                     snapshots.push(top);
                 } else if of.is_prefix_of(&root) {

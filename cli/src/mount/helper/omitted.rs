@@ -27,7 +27,7 @@ const OPTIONS_WITH_VALUE: [(Option<char>, &str); 12] = [
 /// The relevant parts of mount(8)'s command line.
 #[derive(Debug, Default)]
 struct MountCommandLine {
-    option_lists: Vec<String>,
+    options: Vec<String>,
     fstab: Option<String>,
     /// Number of operands (source, mount point). With both, mount(8) does not read fstab.
     operands: usize,
@@ -41,7 +41,7 @@ impl MountCommandLine {
             let Some((name, value)) = option_with_value(word) else { continue };
             let value = value.or_else(|| words.next()).unwrap_or_default();
             match name {
-                "options" => call.option_lists.push(value.into()),
+                "options" => call.options.push(value.into()),
                 "fstab" => call.fstab = Some(value.into()),
                 "source" | "target" => call.operands += 1,
                 _ => {}
@@ -76,13 +76,13 @@ fn options_in<'a>(fstab: &'a str, source: &str, point: &Path) -> Option<&'a str>
 }
 
 /// The `OMITTED` options that occur in `lists`, unless mount(8) has passed their negation.
-fn requested_options(option_lists: &[String], passed: &[String]) -> Vec<&'static str> {
-    let has = |option_lists: &[String], option: &str| {
-        option_lists.iter().flat_map(|list| split(list)).any(|word| word == option)
+fn requested_options(options: &[String], passed: &[String]) -> Vec<&'static str> {
+    let has = |options: &[String], option: &str| {
+        options.iter().flat_map(|list| split(list)).any(|word| word == option)
     };
     OMITTED
         .into_iter()
-        .filter(|option| has(option_lists, option) && !has(passed, &format!("no{option}")))
+        .filter(|option| has(options, option) && !has(passed, &format!("no{option}")))
         .collect()
 }
 
@@ -97,10 +97,9 @@ pub fn options(source: &str, point: &Path, passed: &[String]) -> Vec<&'static st
     let mut call = MountCommandLine::parse(words);
     if call.operands < 2 {
         let fstab = std::fs::read(call.fstab.as_deref().unwrap_or("/etc/fstab")).unwrap_or_default();
-        call.option_lists
-            .extend(options_in(&String::from_utf8_lossy(&fstab), source, point).map(String::from));
+        call.options.extend(options_in(&String::from_utf8_lossy(&fstab), source, point).map(String::from));
     }
-    requested_options(&call.option_lists, passed)
+    requested_options(&call.options, passed)
 }
 
 #[cfg(test)]
@@ -117,7 +116,7 @@ mod tests {
             ("-a -O _netdev --options suid", 0),
         ] {
             let call = MountCommandLine::parse(line.split(' '));
-            assert_eq!((call.option_lists, call.operands), (vec!["suid".to_owned()], operands), "{line}");
+            assert_eq!((call.options, call.operands), (vec!["suid".to_owned()], operands), "{line}");
         }
     }
 

@@ -16,7 +16,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// Grace period in which a user at a terminal can cancel. A confirmation prompt would block scripts.
-const CANCEL_GRACE_PERIOD: Duration = Duration::from_secs(5);
+const GRACE_PERIOD: Duration = Duration::from_secs(5);
 /// Time limit for the end of all servers.
 const STOP_TIMEOUT: Duration = Duration::from_secs(45);
 
@@ -29,11 +29,8 @@ pub fn down(dir: &Path) -> anyhow::Result<()> {
     if let Some(warning) = runtime.block_on(outage_warning(dir)) {
         eprint_line(format_args!("cairn: {warning}"));
         if std::io::stdin().is_terminal() && std::io::stderr().is_terminal() {
-            eprint_line(format_args!(
-                "cairn: stopping in {} s; Ctrl-C cancels",
-                CANCEL_GRACE_PERIOD.as_secs()
-            ));
-            std::thread::sleep(CANCEL_GRACE_PERIOD);
+            eprint_line(format_args!("cairn: stopping in {} s; Ctrl-C cancels", GRACE_PERIOD.as_secs()));
+            std::thread::sleep(GRACE_PERIOD);
         }
     }
     runtime.shutdown_background();

@@ -38,7 +38,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(45);
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The value of `--s3`: whether it is given, and its address.
-pub type S3Option = Option<Option<SocketAddr>>;
+pub type S3Arg = Option<Option<SocketAddr>>;
 
 /// The running gateway. It is killed when this is dropped.
 pub struct Gateway {
@@ -53,8 +53,8 @@ fn saved_address(dir: &Path) -> Option<SocketAddr> {
 }
 
 /// Where the gateway shall listen, if there is to be one. Port 0 keeps the port that it has chosen before.
-fn address(dir: &Path, option: S3Option) -> Option<SocketAddr> {
-    match (option, saved_address(dir)) {
+fn address(dir: &Path, arg: S3Arg) -> Option<SocketAddr> {
+    match (arg, saved_address(dir)) {
         (Some(Some(addr)), Some(earlier)) if addr.port() == 0 && addr.ip() == earlier.ip() => Some(earlier),
         (Some(Some(addr)), _) => Some(addr),
         (Some(None), earlier) => earlier.or(Some(DEFAULT_ADDRESS)),
@@ -67,8 +67,8 @@ fn check_free(addr: SocketAddr) -> anyhow::Result<()> {
 }
 
 /// Refuses `--s3` with an address that cannot be used, before anything is started.
-pub fn check(dir: &Path, option: S3Option) -> anyhow::Result<()> {
-    address(dir, option).filter(|_| option.is_some()).map_or(Ok(()), check_free)
+pub fn check(dir: &Path, arg: S3Arg) -> anyhow::Result<()> {
+    address(dir, arg).filter(|_| arg.is_some()).map_or(Ok(()), check_free)
 }
 
 /// Prints how to use the gateway, if the cluster has one.
@@ -86,19 +86,15 @@ impl Gateway {
     /// does not keep the cluster from running. `client` is the administrator, if the masters answer.
     ///
     /// Call it from a thread that lives as long as the cluster, because the process ends with its thread.
-    pub async fn start(
-        dir: &Path,
-        option: S3Option,
-        client: Option<&Client>,
-    ) -> anyhow::Result<Option<Gateway>> {
-        let Some(addr) = address(dir, option) else { return Ok(None) };
+    pub async fn start(dir: &Path, arg: S3Arg, client: Option<&Client>) -> anyhow::Result<Option<Gateway>> {
+        let Some(addr) = address(dir, arg) else { return Ok(None) };
         let started = async {
             let client = client.context("a gateway needs a master on this host, and a cluster that is up")?;
             Gateway::spawn(dir, prepare(dir, addr, client).await?).await
         };
         match started.await {
             Ok(gateway) => Ok(Some(gateway)),
-            Err(error) if option.is_some() => Err(error.context("--s3")),
+            Err(error) if arg.is_some() => Err(error.context("--s3")),
             Err(error) => {
                 eprint_line(format_args!("cairn: {NO_GATEWAY_MESSAGE}: {error:#}"));
                 Ok(None)

@@ -22,7 +22,7 @@ const VOTERS_MIN: usize = 3;
 pub const WAITING_MESSAGE: &str =
     "the servers of this host run, and wait for other hosts: more than half of the masters must run";
 /// Error prefix for a host whose new server failed to start.
-pub const NOT_JOINED_MESSAGE: &str = "this host has not joined completely";
+pub const JOIN_ERROR: &str = "this host has not joined completely";
 
 /// Refuses a start that cannot succeed, because all masters belong on this machine, and their directories are missing.
 pub fn check_masters(cluster: &Cluster) -> anyhow::Result<()> {
@@ -154,10 +154,7 @@ impl NewServers {
             let is_late = began.elapsed() > OTHER_HOSTS_TIMEOUT;
             if let Some(name) = self.0.iter().find(|name| is_late || cluster.pid(name).is_none()) {
                 let log = cluster.dir().join(name).join("log.txt");
-                eprint_line(format_args!(
-                    "cairn: {NOT_JOINED_MESSAGE}: {name} does not work; see {}",
-                    log.display()
-                ));
+                eprint_line(format_args!("cairn: {JOIN_ERROR}: {name} does not work; see {}", log.display()));
                 return Ok(false);
             }
             tokio::time::sleep(POLL_INTERVAL).await;

@@ -1,6 +1,6 @@
 //! `snapshot restore`: copies files from a snapshot back to their places.
 
-use super::{Copier, Preserve, attributes, check_quota};
+use super::{Copier, Keep, attributes, check_quota};
 use crate::support::failures::refusal;
 use crate::support::output::printable;
 use crate::support::paths::{follow, join, parent, resolve};
@@ -33,7 +33,7 @@ pub async fn restore(
         originals.push(snapshot.original(&client, target).await?);
     }
     let mut copier =
-        Copier::new(client.clone(), CopyOptions { recursive: true, update: false }, Preserve::Snapshot);
+        Copier::new(client.clone(), CopyOptions { recursive: true, update: false }, Keep::Snapshot);
     let all = async {
         for (target, (source, attr)) in targets.into_iter().zip(originals) {
             let done = async {
