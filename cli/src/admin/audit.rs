@@ -248,7 +248,7 @@ fn is_gone(e: &Error) -> bool {
 async fn compare(client: &Client, handle: ChunkHandle, throttle: &ReadThrottle) -> Comparison {
     let mut pause = FIRST_RETRY_DELAY;
     let mut why = String::new();
-    for _ in 0..TRIES {
+    for _ in 0..ATTEMPTS_MAX {
         match compare_once(client, handle, throttle).await {
             Ok(Some(verdict)) => return verdict,
             Ok(None) => why = "it is written to all the time".into(),

@@ -53,7 +53,7 @@ async fn write_verified(
 }
 
 async fn fetch(client: &Client, file: &mut File) -> anyhow::Result<u64> {
-    for _ in 0..TRIES {
+    for _ in 0..ATTEMPTS_MAX {
         file.set_len(0)?;
         file.rewind()?;
         let mut backup = client.backup().await?;

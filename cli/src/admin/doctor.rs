@@ -232,7 +232,7 @@ fn measure_writes(dir: &Path) -> io::Result<WriteTimes> {
     file.write_all_at(&vec![0; (TEST_WRITES * WRITE_BYTES) as usize], 0)?;
     file.sync_all()?;
     let (data, began, mut times) = (vec![1; WRITE_BYTES as usize], Instant::now(), vec![]);
-    for write in 0..WRITES {
+    for write in 0..TEST_WRITES {
         if began.elapsed() > WRITE_TEST_TIMEOUT {
             break;
         }

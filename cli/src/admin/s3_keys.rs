@@ -36,8 +36,12 @@ pub async fn add(client: &Client, new: &NewClient, root: FileId, json: bool) -> 
         Some(from) => (KeyPair::read(from)?, None),
         None => (KeyPair::random(), Some(certificates::prepare_credential_file(name, "env")?)),
     };
-    let key =
-        NewS3Key { root, write: !new.read_only, ms: new.lifetime_ms(), ..unlimited(name.clone(), &pair) };
+    let key = NewS3Key {
+        root,
+        write: !new.read_only,
+        ms: new.lifetime_ms(),
+        ..unrestricted_key(name.clone(), &pair)
+    };
     let who = Principal::Client(client.add_s3_key(key).await?);
     let path = match file {
         Some((path, file)) => {

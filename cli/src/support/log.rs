@@ -230,11 +230,11 @@ mod tests {
         let say = |lines: &mut LineQueue, what: &str| {
             lines.write_all(what.as_bytes()).expect("logging does not wait")
         };
-        (0..LINES_MAX + 10).for_each(|_| say(&mut lines, "line\n"));
+        (0..QUEUED_LINES_MAX + 10).for_each(|_| say(&mut lines, "line\n"));
         // The writer may have taken the first line out of the queue already.
         let lost = lines.counts.lost.load(Ordering::Acquire);
         assert!((9..=10).contains(&lost), "{lost} lost");
-        (0..LINES_MAX + 20).for_each(|_| go.send(()).expect("it waits"));
+        (0..QUEUED_LINES_MAX + 20).for_each(|_| go.send(()).expect("it waits"));
         lines.drain();
         let written: Vec<String> = written.try_iter().collect();
         assert_eq!(written[0], "line\n");

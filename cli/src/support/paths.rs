@@ -142,7 +142,7 @@ pub async fn follow_link(
     mut attr: Attr,
 ) -> anyhow::Result<(Vec<u8>, Attr)> {
     let first = at.clone();
-    for _ in 0..LINKS_MAX {
+    for _ in 0..SYMLINKS_MAX {
         if attr.kind != FileKind::Symlink {
             return Ok((at, attr));
         }

@@ -30,9 +30,9 @@ pub struct PathUse {
 }
 
 const INSPECTS: PathUse = PathUse { link: FinalSymlink::NotFollowed, changes: false, in_trash: false };
-const READS: PathUse = PathUse { link: FinalSymlink::Followed, ..SHOWS };
-const FETCHES: PathUse = PathUse { link: FinalSymlink::ReadThrough, ..SHOWS };
-const CHANGES_NAME: PathUse = PathUse { changes: true, ..SHOWS };
+const READS: PathUse = PathUse { link: FinalSymlink::Followed, ..INSPECTS };
+const FETCHES: PathUse = PathUse { link: FinalSymlink::ReadThrough, ..INSPECTS };
+const CHANGES_NAME: PathUse = PathUse { changes: true, ..INSPECTS };
 const CHANGES: PathUse = PathUse { link: FinalSymlink::Followed, ..CHANGES_NAME };
 const CREATES_INSIDE: PathUse = PathUse { link: FinalSymlink::FollowedToDirectory, ..CHANGES_NAME };
 const UNDELETES: PathUse = PathUse { in_trash: true, ..CHANGES_NAME };

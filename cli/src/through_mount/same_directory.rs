@@ -24,7 +24,7 @@ pub async fn is_same(client: &Client, local: &Path, path: &[u8]) -> anyhow::Resu
     if statfs(local).with_context(about)?.f_type != FUSE_MAGIC {
         return Ok(false);
     }
-    for _ in 0..TRIES {
+    for _ in 0..ATTEMPTS_MAX {
         let Ok(attr) = client.lookup(path).await else { return Ok(false) };
         let meta = std::fs::metadata(local).with_context(about)?;
         let has_same_id = match meta.ino() {

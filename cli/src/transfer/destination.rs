@@ -40,7 +40,7 @@ pub enum Destination {
 /// Classifies a local path. With `follow`, data goes to a symbolic link's target instead of replacing it.
 pub fn find_destination(to: &Path, follow: bool) -> anyhow::Result<Destination> {
     let mut at = to.to_path_buf();
-    for _ in 0..LINKS_MAX {
+    for _ in 0..SYMLINKS_MAX {
         let kind = match std::fs::symlink_metadata(&at) {
             Ok(meta) => meta.file_type(),
             Err(e) if e.kind() == ErrorKind::NotFound => return Ok(Destination::File(at)),
