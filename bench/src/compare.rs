@@ -5,9 +5,9 @@ use serde::{Deserialize, Serialize};
 use std::io::Read;
 use std::path::Path;
 
-/// Runs of the same build on the same machine often differ by this share.
+/// Relative difference that is common between two runs of the same build on the same machine.
 pub(crate) const CHANCE: f64 = 0.10;
-/// No results are larger, in bytes.
+/// Maximum size of a result file.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// The figures of one kind of operation.
@@ -19,7 +19,6 @@ struct Figures {
     p99_us: f64,
 }
 
-/// The results of a run.
 #[derive(Clone, Debug)]
 pub struct Results(Vec<Figures>);
 
@@ -28,7 +27,7 @@ pub struct Results(Vec<Figures>);
 pub(crate) struct Change {
     pub load: String,
     pub kind: String,
-    /// Earlier, and now.
+    /// The earlier run's value, then this run's.
     pub ops_per_s: [f64; 2],
     pub p99_us: [f64; 2],
 }
@@ -47,12 +46,13 @@ impl Results {
         Ok(results)
     }
 
-    /// Other objects, such as the limits of the machine, are left out.
+    /// Collects the rows of loads from JSON lines. Skips other objects, such as the limits of the machine.
     pub(crate) fn of(lines: impl IntoIterator<Item = serde_json::Value>) -> Results {
         Results(lines.into_iter().filter_map(|line| serde_json::from_value(line).ok()).collect())
     }
 
-    /// What has changed since an earlier run. Each of its rows is used once, since two loads can have the same name.
+    /// Compares these results with an earlier run. Each earlier row is matched once, since two loads can have
+    /// the same name.
     pub(crate) fn since(&self, earlier: &Results) -> Vec<Change> {
         let mut unused: Vec<&Figures> = earlier.0.iter().collect();
         let change = |now: &Figures| {
@@ -80,7 +80,7 @@ impl Change {
         }
     }
 
-    /// The texts below `Change::TITLES`.
+    /// The table cells, in the order of `Change::TITLES`.
     pub fn cells(&self) -> [String; 6] {
         let texts = |[earlier, now]: [f64; 2]| {
             let change =
@@ -95,7 +95,7 @@ impl Change {
         ["op/s before", "op/s now", "change", "p99 us before", "p99 us now", "change"];
 }
 
-/// What a reader should know of a comparison.
+/// The footnote below the comparison table.
 pub(crate) fn remark(changes: &[Change]) -> String {
     match changes {
         [] => "The earlier run has none of these loads with the same sizes and numbers of clients.".into(),
@@ -103,7 +103,6 @@ pub(crate) fn remark(changes: &[Change]) -> String {
     }
 }
 
-/// Prints a comparison.
 pub(crate) fn print(changes: &[Change], json: bool) {
     if json {
         return changes.iter().for_each(|change| println!("{}", serde_json::json!({ "compared": change })));

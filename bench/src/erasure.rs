@@ -1,5 +1,4 @@
-//! Compares a file under `4+2` with one that has three replicas, in a new cluster of seven chunkservers, and measures what
-//! conversions, moves and rebuilds ask of the disks.
+//! Compares a file under `4+2` with one that has three replicas, in a new cluster of seven chunkservers, and measures the disk I/O of conversions, moves and rebuilds.
 
 use anyhow::{Context, ensure};
 use client::{Client, Config, Policy};
@@ -53,18 +52,18 @@ pub async fn erasure(chunks: u64, dir: &Path, binary: &Path, json: bool) -> anyh
     }
 }
 
-/// What the chunkservers have read from their disks and written to them, in bytes.
+/// Disk I/O of all chunkservers, in bytes.
 #[derive(Clone, Copy, Default)]
 struct Transferred {
     read: u64,
     written: u64,
-    /// What the scrub has read, from the disks or the kernel's cache.
+    /// Bytes that the scrub has read, from disk or from the page cache.
     scrubbed: u64,
 }
 
 struct Bench {
     cluster: Cluster,
-    /// It reads over the network, like a client on another host.
+    /// Reads over the network, like a client on another host.
     client: Client,
     /// The length of each file.
     bytes: u64,
@@ -87,7 +86,7 @@ impl Bench {
         println!("{name:<56} {:>10} {coded:>10.2} {ratio:>7}", cell(replicas));
     }
 
-    /// Writes both files, and has one of them coded.
+    /// Writes both files, and measures the conversion of one to erasure coding.
     async fn convert(&self) -> anyhow::Result<()> {
         self.client.set_policy(b"/", Policy { trash: Some(false), ..Policy::default() }).await?;
         self.client.mkdir(ARCHIVE, false, 0o755).await?;
@@ -170,7 +169,7 @@ impl Bench {
         Ok(())
     }
 
-    /// Deletes the replicas, whose copies would be counted with those of the strips.
+    /// Empties the replicated file, so that its repair traffic is not counted with that of the strips.
     async fn delete_replicas(&self) -> anyhow::Result<()> {
         self.client.truncate(REPLICATED, 0).await?;
         let began = Instant::now();
@@ -202,7 +201,8 @@ impl Bench {
         self.print_reads("rebuilt", before, store, bytes).await
     }
 
-    /// Waits until these bytes have left a store. Each new strip is read back from its disk once.
+    /// Waits until all strips (`bytes` in total) have left the store `from`, and prints the read
+    /// amplification. Each new strip is read back from disk once.
     async fn print_reads(
         &self,
         how: &str,
@@ -213,7 +213,7 @@ impl Bench {
         erasure::wait_for_chunks(&self.client, CODED, |config| !config.members.contains(&from)).await?;
         let after = self.transferred_when_settled().await?;
         let per_byte = |total: u64| total as f64 / bytes as f64;
-        // This is not subtracted: what the scrub brings into the cache, a job does not read from the disk again.
+        // Scrub reads are not subtracted: they fill the page cache, which saves the jobs the same disk reads.
         let scrubbed = per_byte(after.scrubbed - before.scrubbed);
         let read = per_byte(after.read - before.read);
         self.print(&format!("bytes read per {how} byte"), None, read);
@@ -244,7 +244,7 @@ impl Bench {
         Ok(())
     }
 
-    /// What the running chunkservers have transferred so far, according to the kernel.
+    /// Disk I/O of the running chunkservers so far, according to the kernel.
     fn transferred(&self) -> anyhow::Result<Transferred> {
         let scrubbed = erasure::sum_of_stores(&self.cluster, &STORE_SCRUBBED)?;
         let mut sum = Transferred { scrubbed, ..Transferred::default() };
@@ -260,7 +260,8 @@ impl Bench {
         Ok(sum)
     }
 
-    /// The same when no copy is in progress any more. The disks are never quiet, since the scrub goes on.
+    /// Waits until no copy is in progress, then returns the disk I/O. The disks are never idle, because of
+    /// the scrub.
     async fn transferred_when_settled(&self) -> anyhow::Result<Transferred> {
         erasure::wait_until_settled(&self.client).await?;
         self.transferred()

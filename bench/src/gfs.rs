@@ -48,7 +48,7 @@ impl Part {
     /// The measured parts, with the paper's result for 16 clients in percent of its limit (figure 3).
     const MEASURED: [(Part, f64); 3] = [(Part::Read, 75.0), (Part::Write, 52.0), (Part::Append, 38.0)];
 
-    /// Its name on the command line.
+    /// The name on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Part::Prepare => "prepare",
@@ -58,17 +58,14 @@ impl Part {
         }
     }
 
-    /// The part with this name.
     pub fn named(name: &str) -> Option<Part> {
         let measured = Part::MEASURED.into_iter().map(|(part, _)| part);
         measured.chain([Part::Prepare]).find(|part| part.name() == name)
     }
 }
 
-/// The experiment.
 #[derive(Clone, Debug)]
 pub struct Experiment {
-    /// Number of chunkservers.
     pub servers: u32,
     /// Numbers of clients, one measurement for each.
     pub clients: Vec<u32>,
@@ -227,13 +224,12 @@ fn read_path(n: u32) -> Vec<u8> {
 /// One client of a measurement.
 #[derive(Clone, Copy, Debug)]
 pub struct Run {
-    /// Makes the names of its files unique.
+    /// Makes the file names unique to this measurement.
     pub round: u32,
     /// Number of the client.
     pub client: u32,
     /// Number of clients.
     pub of: u32,
-    /// Duration in seconds.
     pub seconds: u64,
 }
 

@@ -1,7 +1,7 @@
 //! `cairn bench`: runs loads on a cluster, and compares the results with the limits of the machine in the
 //! same run.
 //!
-//! For larger clusters, the design lets expect these limits, with three replicas:
+//! For larger clusters, the design predicts these limits, with three replicas:
 //!
 //! | Quantity | Limit |
 //! |---|---|
@@ -77,18 +77,18 @@ pub enum Job {
     Meta,
     /// Put, get and list objects through an S3 gateway, and with the client library.
     S3(S3Job),
-    /// All of these that need no gateway, with their defaults.
+    /// All jobs that need no gateway, with their defaults.
     All,
 }
 
 /// How the results are shown.
 #[derive(Clone, Debug)]
 pub struct OutputOptions {
-    /// Print them as JSON.
+    /// Print the results as JSON.
     pub json: bool,
     /// Write a page with tables and plots to this file.
     pub report: Option<PathBuf>,
-    /// Compare them with these.
+    /// Results of an earlier run to compare with.
     pub earlier: Option<Results>,
     /// Directory for measuring the limits of the disk.
     pub scratch: PathBuf,
@@ -148,7 +148,7 @@ pub fn run(
     })
 }
 
-/// A cluster in a few words.
+/// Summarises the cluster in one line: its id and its numbers of servers, stores and hosts.
 async fn describe(config: &Config) -> anyhow::Result<String> {
     let client = Client::connect(config.clone()).await?;
     let mut stores = client.stores().await?;

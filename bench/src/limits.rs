@@ -14,7 +14,7 @@ use std::time::Instant;
 pub struct Limits {
     /// Direct sequential write of 1 MiB blocks into a new file, one at a time, MB/s.
     pub write_mbs: f64,
-    /// The same into space that was written before, MB/s.
+    /// Like `write_mbs`, but overwriting blocks that are already allocated.
     pub rewrite_mbs: f64,
     /// Direct sequential read of 1 MiB blocks, MB/s.
     pub read_mbs: f64,

@@ -29,18 +29,18 @@ impl LoadPlan {
     }
 }
 
-/// Maximum duration of such a load in seconds: a day.
+/// Time limit for a load that runs to completion: a day.
 const END_SECONDS: u64 = 24 * 3600;
-/// Longer latencies are counted as this, in microseconds. It is far above any deadline.
+/// Latencies are clamped to this value, which is far above any deadline.
 const LATENCY_US_MAX: u64 = 600_000_000;
 /// Length of the periods in which operations are counted for the plot over time.
 pub(crate) const SLOT: Duration = Duration::from_millis(100);
-/// Number of such periods that are kept: an hour.
+/// Maximum number of `SLOT` periods that are recorded: an hour.
 const SLOTS_MAX: usize = 36_000;
 
 /// An operation that has finished.
 pub(crate) struct FinishedOp {
-    /// Its kind, as an index into the names of the load.
+    /// Index into the load's list of operation kinds.
     pub kind: usize,
     /// Size of the user data in bytes.
     pub bytes: u64,
@@ -57,7 +57,7 @@ pub(crate) trait Worker: Send + 'static {
 pub struct Row {
     /// Name of the measurement.
     pub group: String,
-    /// Name of the kind.
+    /// Name of the kind of operation.
     pub name: String,
     /// Size of the user data in bytes.
     pub bytes: u64,
@@ -73,7 +73,7 @@ pub struct Row {
     pub of_all: u64,
     /// Share of the CPU time that the host of this virtual machine took for itself or others.
     pub steal: f64,
-    /// The rate in relation to that of another row, and what that is.
+    /// The rate relative to a baseline row, and a description of that baseline.
     pub ratio: Option<(f64, &'static str)>,
 }
 
@@ -135,7 +135,7 @@ impl Cores {
         Cores { steal: ticks.get(7).copied().unwrap_or(0), all: ticks.iter().sum() }
     }
 
-    /// The share of CPU time that the host has taken since then.
+    /// The share of CPU time that the hypervisor has stolen since this sample.
     pub(crate) fn steal_since(self) -> f64 {
         let now = Cores::now();
         now.steal.saturating_sub(self.steal) as f64 / now.all.saturating_sub(self.all).max(1) as f64
@@ -277,7 +277,7 @@ async fn work<W: Worker>(
 mod tests {
     use super::*;
 
-    /// Stalls once.
+    /// A worker that stalls in its tenth operation.
     struct Stalls(u32);
 
     /// Duration of the stall, which is far longer than the delays on a busy machine.

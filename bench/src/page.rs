@@ -11,9 +11,9 @@ use maud::{Markup, html};
 
 /// The highest percentile in the charts, as a number of nines: 99.99.
 const NINES: u32 = 4;
-/// The first part has this many figures.
+/// Number of headline figures at the top of the page.
 const FIGURES: usize = 5;
-/// The rows that it prefers: the first word of the load, the kind, and a title.
+/// The rows to show as headline figures: first word of the load's name, kind of operation, and title.
 const PREFERRED: [(&str, &str, &str); FIGURES] = [
     ("put", "write, 1 MiB", "Writing large files"),
     ("get", "first read", "Reading them from disk"),
@@ -22,9 +22,7 @@ const PREFERRED: [(&str, &str, &str); FIGURES] = [
     ("random", "durable write", "A durable overwrite"),
 ];
 
-/// All that the page shows.
 pub(crate) struct Page<'a> {
-    /// The cluster in a few words.
     pub cluster: &'a str,
     pub rows: &'a [Row],
     pub limits: &'a Limits,
@@ -64,7 +62,8 @@ impl Page<'_> {
         html::report("Cairn benchmark", &content)
     }
 
-    /// The preferred rows; in a run without them, its first ones.
+    /// The rows for the headline figures: those in `PREFERRED`, or the first rows if the run has none of
+    /// them.
     fn first_rows(&self) -> Vec<(&str, &Row)> {
         let find = |(load, kind, title): (&str, &str, &'static str)| {
             Some((
@@ -143,7 +142,7 @@ fn comparison(changes: &[Change]) -> Markup {
     }
 }
 
-/// Latencies on an axis of percentiles on which each further nine takes the same space.
+/// Plots latency by percentile, with 90, 99, 99.9 and 99.99 evenly spaced.
 fn latencies(rows: &[Row]) -> Chart {
     let line = |row: &Row| {
         let values = (0..=20 * NINES).map(|n| Some(row.at(1.0 - 10f64.powf(-f64::from(n) / 20.0))));

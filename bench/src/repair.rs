@@ -13,7 +13,6 @@ use std::time::Instant;
 const CHUNKS_PER_FILE: u64 = 64;
 /// Maximum number of chunks that a search of the leader returns.
 const FOUND_MAX: usize = 4096;
-/// The store that dies.
 const DEAD: StoreId = StoreId(1);
 
 impl Masters {

@@ -18,7 +18,6 @@ pub(crate) fn steal_warning(share: f64) -> String {
     format!("the host of this machine took {:.0} % of the cores meanwhile", 100.0 * share)
 }
 
-/// Prints the results.
 pub(crate) fn print(rows: &[Row], limits: &Limits, json: bool) {
     if json {
         rows.iter().for_each(|row| println!("{}", line(row, limits)));
@@ -85,7 +84,7 @@ pub(crate) fn line(r: &Row, limits: &Limits) -> serde_json::Value {
         "cpu_us_per_op": r.cpu_per_op(), "host_took": r.steal, "share": share.map(|s| s.0), "share_of": share.map(|s| s.1)})
 }
 
-/// `share` in words. The texts of that stay as they are, since they are in JSON.
+/// Formats `share` for people. Its own labels cannot be reworded, since they appear in the JSON output.
 pub(crate) fn share_text(row: &Row, limits: &Limits) -> Option<String> {
     let (share, of) = share(row, limits)?;
     let percent = |limit: f64, what: &str| format!("{:.0} % of {limit:.0} MB/s, {what}", 100.0 * share);

@@ -17,7 +17,7 @@ use workers::{Access, Filler, Lister, Metadata, Objects, Transfers};
 const SMALL_BYTES: usize = 4096;
 /// Number of small objects that each client reads in turn.
 const SMALL_READ: u64 = 16;
-/// Number of puts at once that make the keys of the listing.
+/// Number of concurrent puts that create the objects for the listing benchmark.
 const FILLERS: u64 = 256;
 
 /// What `cairn bench s3` measures.
@@ -36,13 +36,13 @@ pub struct S3Job {
 /// The two sides of a comparison.
 #[derive(Clone, Copy)]
 enum Side {
-    /// The client library; or a load without the listing.
+    /// The baseline: the client library, or a load without concurrent listings.
     Base,
-    /// The gateway; or a load during the listing.
+    /// The gateway, or a load with concurrent listings.
     Measured,
 }
 
-/// What is compared: the names of the sides, and what the ratio refers to.
+/// Labels of a comparison: the names of both sides, and a description of the baseline.
 struct Comparison {
     names: [&'static str; 2],
     base: &'static str,
@@ -164,7 +164,8 @@ impl Loads<'_> {
             Ok(row)
         };
         let puts = self.compare(&format!("put an object of {mib} MiB"), WITH_LIBRARY, Row::mbs, put).await?;
-        // Both sides read the same object, with the checksums of a gateway, and neither reads it first.
+        // Both sides read the same object, written through the gateway so that it has S3 checksums. One read
+        // warms the caches.
         once(Side::Measured, true).await?;
         once(Side::Base, false).await?;
         let get = async |side| once(side, false).await;
@@ -221,7 +222,8 @@ impl Loads<'_> {
         };
         let group = format!("create, look up and remove files, {} at a time", self.plan.clients);
         let with_quiet = self.compare(&group, WITH_QUIET, Row::ops, &metadata).await?;
-        // Listings without a pause keep about one core busy. What is lost beyond that is due to the masters.
+        // Continuous listings keep about one core busy. Any slowdown beyond that of a busy thread is due to
+        // the masters.
         let beside_work = async |side| {
             let _running = matches!(side, Side::Base).then(keep_a_thread_busy);
             metadata(side).await
@@ -241,7 +243,7 @@ impl Loads<'_> {
     }
 }
 
-/// The thread ends when the result is dropped.
+/// Spins in a new thread until the result is dropped.
 fn keep_a_thread_busy() -> Arc<()> {
     let running = Arc::new(());
     let watched = Arc::downgrade(&running);

@@ -21,7 +21,8 @@ const LARGE: &[u8] = b"/large";
 const WRITTEN: &str = "/written";
 /// The lengths of the files whose deletion leaves holes, in bytes.
 const SMALL_LENGTHS: Range<usize> = 50_000..300_000;
-/// Moves or compaction have ended if nothing has changed for this long. Its second half is the time of writes without them.
+/// Moves or compaction count as finished after this long without progress. Writes in the second half of this
+/// period give the baseline latency.
 const REST: Duration = Duration::from_secs(12);
 const WITHIN: Duration = Duration::from_secs(900);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -48,15 +49,15 @@ struct Bench {
     spec: Spec,
     client: Client,
     json: bool,
-    /// It is removed after the cluster has stopped.
+    /// Declared last, so that the directory is removed after the cluster has stopped.
     _home: tempfile::TempDir,
 }
 
-/// How a count has grown.
+/// The history of a polled counter.
 struct Growth {
-    /// The last look before its first change.
+    /// Time of the last poll before the counter first changed.
     began: Instant,
-    /// The looks that have found a change, each with the growth so far.
+    /// Time and total growth at each poll that found a change.
     changes: Vec<(Instant, u64)>,
 }
 
@@ -85,7 +86,7 @@ impl Latencies {
 }
 
 impl Bench {
-    /// A cluster whose disks have this capacity.
+    /// Starts a cluster in which each disk has `capacity` bytes.
     async fn start(capacity: u64, dir: &Path, binary: &Path, json: bool) -> anyhow::Result<Bench> {
         let home = tempfile::Builder::new().prefix("cairn-bench-").tempdir_in(dir)?;
         let spec = Spec { chunkserver_extra: format!("capacity_bytes = {capacity}\n"), ..Spec::small(1, 3) };
@@ -141,7 +142,7 @@ impl Bench {
         self.store_after(known).await
     }
 
-    /// Waits for the next store, if the masters have known this many.
+    /// Waits until the masters list more than `known` stores, and returns the new store.
     async fn store_after(&self, known: usize) -> anyhow::Result<StoreId> {
         let began = Instant::now();
         loop {
@@ -158,8 +159,9 @@ impl Bench {
         Ok(all.iter().filter(|config| config.members.contains(&store)).count() as u64)
     }
 
-    /// The speeds at which a store gets chunks from now on: half of them, and all. The balance makes its last moves only
-    /// when the stores have reported the earlier ones, which takes seconds however many there were.
+    /// The rates at which a store receives chunks from now on: up to half of them, and up to the last.
+    /// Rebalancing makes its last moves only after the stores have reported the earlier ones, which always
+    /// takes seconds.
     async fn megabytes_per_s(&self, store: StoreId) -> anyhow::Result<[f64; 2]> {
         let began = Instant::now();
         let growth = watch(async || self.chunks_on(store).await).await?;
@@ -211,7 +213,7 @@ impl Bench {
             }
             anyhow::Ok(Latencies(latencies))
         };
-        // The looks at the cluster block their thread, so the client has another one.
+        // Polling the cluster blocks this thread, so the writer gets its own.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let writer = tokio::task::spawn_blocking(move || runtime.block_on(write));
         let growth = work.await;
@@ -219,7 +221,7 @@ impl Bench {
         Ok((growth?, writer.await??))
     }
 
-    /// Compares the writes in this time with those of the rest after it.
+    /// Compares the write latency in `during` with that of the idle period afterwards.
     fn print_latencies(&self, what: &str, during: Range<Instant>, all: &Latencies) -> anyhow::Result<()> {
         let after = during.end + REST / 2..during.end + REST;
         let name = format!("p99 of synced writes in ms: during {what}, after");

@@ -15,7 +15,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Number of lookups that one client has in flight.
 const LOOKUP_DEPTH: u32 = 16;
-/// Mode of new files.
 const FILE_MODE: u32 = 0o644;
 
 /// Runs a job in a directory of its own, which is removed at the end, also after Ctrl-C.
@@ -53,7 +52,7 @@ pub(crate) async fn run(config: &Config, job: &Job, plan: &LoadPlan) -> anyhow::
 /// Where and how a job runs.
 struct JobContext<'a> {
     config: &'a Config,
-    /// The directory of the benchmark, and the one in it for all files.
+    /// The benchmark's directory. All files go into its subdirectory `dir`.
     top: &'a [u8],
     dir: &'a [u8],
     plan: &'a LoadPlan,
@@ -152,7 +151,7 @@ impl JobContext<'_> {
         for (pass, write) in [("read", 0.0), ("durable write", 1.0)] {
             let files = self.files(&clients, mib).await?;
             let workers = self.blocks(files, bytes, mib, write);
-            // Such a worker can do both kinds of operations, but here it does only one.
+            // The workers report reads and writes, but each pass does only one kind.
             let all = drive(&name, &["read", "durable write"], self.plan, workers).await?;
             rows.extend(all.into_iter().filter(|row| row.name == pass));
         }
@@ -201,7 +200,7 @@ impl JobContext<'_> {
         self.names(&name, &deeds, 0).await
     }
 
-    /// Creates files until the time is over, and does everything else with these.
+    /// Creates files until the time is over, then runs each further operation on those files.
     async fn names(&self, name: &str, deeds: &[(&str, FileOp)], bytes: u32) -> anyhow::Result<Vec<Row>> {
         let clients = self.clients().await?;
         for (n, client) in clients.iter().enumerate() {

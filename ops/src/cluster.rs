@@ -42,8 +42,8 @@ const REGISTERED_WITHIN: Duration = Duration::from_secs(20);
 const FOREIGN_AFTER: Duration = Duration::from_millis(300);
 /// Time limit for the end of a killed worker. It ends later only if its disk hangs.
 const KILLED_WITHIN: Duration = Duration::from_secs(1);
-/// Commands that check whether a cluster runs hold its lock for less than this. A process that holds it
-/// longer runs the cluster.
+/// How long to retry the cluster's lock. Status checks hold it more briefly, so a longer holder is running
+/// the cluster.
 const LOOKED_WITHIN: Duration = Duration::from_millis(300);
 /// The lock file of the process that runs the cluster. It contains the pid.
 const LOCK: &str = "up.lock";
@@ -53,16 +53,14 @@ const STOP_WITHIN: Duration = Duration::from_secs(15);
 /// Description of a new cluster.
 #[derive(Clone, Debug)]
 pub struct Spec {
-    /// Number of masters: 1, 3 or 5.
-    pub masters: u32,
-    /// Number of chunkservers.
+    /// 1, 3 or 5.
+pub masters: u32,
     pub chunkservers: u32,
     /// Number of racks, over which the chunkservers are spread in turn. With 0, the address of this host is
     /// the rack of all.
     pub racks: u32,
     /// Address on which all servers listen.
     pub bind: IpAddr,
-    /// Ports of the servers.
     pub ports: Ports,
     /// Additional lines for the configuration of each chunkserver.
     pub chunkserver_extra: String,
@@ -75,7 +73,7 @@ pub struct Spec {
 /// Whether the members of a new cluster need certificates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Security {
-    /// Everybody who reaches the ports.
+    /// Anybody who can reach the ports has access.
     Open,
     /// Members with a certificate only. All connections between hosts are encrypted.
     Closed,
@@ -108,10 +106,8 @@ impl Spec {
     }
 }
 
-/// Kind of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// A master.
     Master,
     /// A chunkserver. Its process is the parent, and the worker is a child of that.
     Chunkserver,
@@ -119,11 +115,9 @@ pub enum Role {
 
 /// A running server.
 pub struct Process {
-    /// Its name, such as `m1` or `cs2`.
+    /// For example `m1` or `cs2`.
     pub name: String,
-    /// Its kind.
     pub role: Role,
-    /// Its process.
     pub child: Child,
 }
 
@@ -172,18 +166,18 @@ impl Cluster {
         }
     }
 
-    /// Its directory.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// Whether its directory was deleted. It may have been renamed, and a cleaner of `/tmp` may have deleted old files.
+    /// Whether the cluster's directory was deleted. A rename does not count, nor does a `/tmp` cleaner's
+    /// removal of the old lock file.
     pub fn is_deleted(&self) -> bool {
         let is_there = self.dir.join(layout::CLIENT_FILE).exists() && !self.dir.join(LOCK).exists();
         self.lock.metadata().is_ok_and(|lock| lock.nlink() == 0) && !is_there
     }
 
-    /// The names of all its servers, masters first.
+    /// The names of all servers, masters first.
     pub fn names(&self) -> anyhow::Result<Vec<String>> {
         layout::names(&self.dir)
     }
@@ -196,7 +190,7 @@ impl Cluster {
         Some((addr, is_taken))
     }
 
-    /// The names of its chunkservers.
+    /// The names of all chunkservers.
     pub fn chunkservers(&self) -> anyhow::Result<Vec<String>> {
         Ok(self.names()?.into_iter().filter(|n| n.starts_with("cs")).collect())
     }
@@ -207,7 +201,7 @@ impl Cluster {
         let home = self.dir.join(name);
         let role = if name.starts_with("cs") { Role::Chunkserver } else { Role::Master };
         let verb = if role == Role::Master { "master" } else { "chunkserver" };
-        // The log contains names of files.
+        // Only the owner may read the log, because it contains file names.
         let log = OpenOptions::new().create(true).append(true).mode(0o600).open(home.join("log.txt"))?;
         let mut command = match &self.net {
             Some(_) => Net::command(name, &self.binary),
@@ -249,7 +243,8 @@ impl Cluster {
         let is_new = is_new(&self.dir);
         for name in self.names()? {
             self.start(&name)?;
-            // Later, a chunkserver that has lost its data must not keep the others from starting.
+            // Only a new cluster waits: on a restart, a chunkserver that has lost its data must not block the
+            // other servers.
             while is_new && !self.may_start_next(&name, end)? {
                 tokio::time::sleep(REGISTERED_AGAIN).await;
             }
@@ -320,12 +315,10 @@ impl Cluster {
         Ok(())
     }
 
-    /// The configuration of a master.
     pub fn master_config(&self, name: &str) -> anyhow::Result<master::config::Config> {
         master::config::Config::read(&self.config_of(name)).map_err(anyhow::Error::msg)
     }
 
-    /// The configuration of a chunkserver.
     pub fn chunkserver_config(&self, name: &str) -> anyhow::Result<chunkserver::config::Config> {
         chunkserver::config::Config::read(&self.config_of(name)).map_err(anyhow::Error::msg)
     }
@@ -355,7 +348,7 @@ impl Cluster {
         client::read_client_file(&self.dir.join(layout::CLIENT_FILE)).map_err(anyhow::Error::msg)
     }
 
-    /// Records the addresses of all masters in that file, this host's first.
+    /// Records the addresses of all masters in `cluster.toml` and the chunkservers' configurations, this host's first.
     pub fn record_masters(&self, mut masters: Vec<String>) -> anyhow::Result<()> {
         let mut file = self.client_file()?;
         let own: Vec<String> =
@@ -386,8 +379,8 @@ impl Cluster {
         self.wait_until_running_are_healthy(|_, error| Err(error)).await
     }
 
-    /// The same for the servers that run. `on_end` gets the name and an error of each one that has exited, and can return it to end
-    /// the wait.
+    /// Like `wait_until_healthy`, but only for the servers that run. `on_end` is called with the name and
+    /// error of each server that has exited, and can abort the wait by returning the error.
     pub async fn wait_until_running_are_healthy(
         &mut self,
         mut on_end: impl FnMut(&str, anyhow::Error) -> anyhow::Result<()>,
@@ -425,7 +418,7 @@ impl Cluster {
                         }
                     }
                 }
-                // The user may have moved the data of a server, whose number is unknown then.
+                // Skip servers whose store id is unknown because the user has moved their data.
                 let mut own = chunkservers.iter().filter_map(|name| self.store(name).ok()?);
                 if up.len() >= chunkservers.len() && own.all(|store| up.contains(&store)) {
                     return Ok(Client::connect(config).await?);
@@ -504,7 +497,7 @@ impl Cluster {
         self.start(&name)
     }
 
-    /// Tells the chunkservers how many of them will share their disk. They read it at their next start.
+    /// Updates `stores_on_disk` in each chunkserver's configuration, for its next start.
     pub fn set_stores_on_disk(&self, chunkservers: u32) -> anyhow::Result<()> {
         let names = self.chunkservers()?;
         let (now, then) = (layout::shared_by(names.len() as u32), layout::shared_by(chunkservers));
@@ -550,7 +543,7 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        // No process may stay, however this one ends.
+        // Leave no server running, even after an error or a panic.
         for p in &mut self.processes {
             let _ = p.child.kill();
             let _ = p.child.wait();

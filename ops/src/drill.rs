@@ -45,11 +45,9 @@ pub use table::{check_table, write_table};
 use tokio::signal::unix::SignalKind;
 pub use watch::Watch;
 
-/// A drill with its name, description and fault.
 pub struct Drill {
     /// The name on the command line.
     pub name: &'static str,
-    /// Description of what happens.
     pub description: &'static str,
     kind: DrillKind,
 }
@@ -190,14 +188,13 @@ pub const DRILLS: &[Drill] = &[
 ];
 
 impl Drill {
-    /// The drill with this name.
     pub fn named(name: &str) -> anyhow::Result<&'static Drill> {
         let names = || DRILLS.iter().map(|d| d.name).collect::<Vec<_>>().join(", ");
         let found = DRILLS.iter().find(|d| d.name == name);
         found.with_context(|| format!("no such drill; there are: {}, all, and watch", names()))
     }
 
-    /// Whether it needs a network namespace of its own.
+    /// Whether the drill needs a network namespace of its own.
     pub fn needs_network(&self) -> bool {
         self.cuts_off() || matches!(self.kind, DrillKind::Busy | DrillKind::BadCable)
     }
@@ -207,7 +204,7 @@ impl Drill {
         matches!(self.kind, Cut | CutLeader | CutRack | CutOneWay | CutPrimary | CutMasters)
     }
 
-    /// Whether `cairn drill all` includes it.
+    /// Whether `cairn drill all` includes this drill.
     pub fn in_all(&self) -> bool {
         !matches!(self.kind, DrillKind::Many | DrillKind::Crowd)
     }
@@ -225,7 +222,8 @@ impl Drill {
         matches!(self.kind, DrillKind::Everything | DrillKind::Power)
     }
 
-    /// Whether a server is cut off, paused or waits for its disk for a while, and others go on.
+    /// Whether the fault makes a server unresponsive for a while (partition, pause or hung disk) while the
+    /// rest keeps working.
     fn takes_a_server_away(&self) -> bool {
         use DrillKind::*;
         self.cuts_off() || matches!(self.kind, LeaderPause | Pause | Hang | LeaderHang)
@@ -250,7 +248,8 @@ impl Drill {
                     _ => 0,
                 }
             ),
-            // With three racks, all of them would have to be of the same size.
+            // With three racks, each holds a replica of every chunk, so one new server could not even out the
+            // usage.
             racks: if self.kind == DrillKind::Grow { 6 } else { 3 },
             ..Spec::small(3, 6)
         }
@@ -393,7 +392,7 @@ async fn under_load(drill: &Drill, setup: Setup<'_>, outcome: &mut Outcome) -> a
         done.with_context(|| format!("round {round}"))?;
     }
     outcome.events = cluster.wait_until_healthy().await?.events(EventQuery::default()).await?.events;
-    // The changes are the drill's own.
+    // Omit administrative changes, which the drill has made itself.
     outcome.events.retain(|event| event.note.kind != EventKind::Change);
     cluster.stop_all()
 }
@@ -411,7 +410,7 @@ async fn one(
     let load = Load::start(cluster.client_config()?, plan.clone()).await?;
     let settle = match drill.errors_allowed() {
         true => Duration::from_millis(rand::rng().random_range(50..800)),
-        // The load before is compared with that during the fault.
+        // Run longer, to get a baseline for the throughput during the fault.
         false if drill.takes_a_server_away() => 3 * SETTLE,
         false => SETTLE,
     };
@@ -474,7 +473,7 @@ async fn one(
     Ok(client.empty_trash().await?)
 }
 
-/// Kills a chunkserver and tells the masters, like `cairn up` when it sees the end of a chunkserver's parent.
+/// Kills a chunkserver and reports its exit to the masters, like `cairn up` when it sees the end of a chunkserver's parent.
 async fn kill_and_report(cluster: &mut Cluster, name: &str) -> anyhow::Result<()> {
     cluster.kill(name)?;
     let config = cluster.chunkserver_config(name)?;

@@ -1,4 +1,4 @@
-//! Has files coded, and waits for that: what tests, drills and benchmarks of erasure coding share.
+//! Helpers for tests, drills and benchmarks of erasure coding, which start conversions and wait for them.
 
 use crate::cluster::{Cluster, Spec};
 use anyhow::{Context, ensure};
@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 /// Time limit for each wait.
 const WITHIN: Duration = Duration::from_secs(120);
-/// Pause between two looks.
+/// Pause between two polls.
 const AGAIN: Duration = Duration::from_millis(20);
 
 /// A small cluster for `4+2`. Each of its seven chunkservers is a rack, so the spare one can replace any other.
@@ -21,7 +21,7 @@ pub fn spec(masters: u32) -> Spec {
     Spec { racks: 7, ..Spec::small(masters, 7) }
 }
 
-/// Has the files below a directory coded with `4+2`, however recently they have changed.
+/// Sets a policy that converts the files below a directory to `4+2`, however recently they have changed.
 pub async fn code_at_once(client: &Client, directory: &[u8]) -> anyhow::Result<()> {
     let began = Instant::now();
     // The masters switch to their latest state machine version a second after their first start.

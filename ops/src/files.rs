@@ -53,7 +53,8 @@ fn sync_directory_of(path: &Path) -> std::io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// A new file with a secret. It appears with its content; until then only its place is checked.
+/// A file with a secret, created in two steps: `begin` checks the path, and `finish` publishes the content
+/// atomically.
 pub struct NewPrivateFile {
     path: PathBuf,
     file: NamedTempFile,
@@ -73,7 +74,6 @@ impl NewPrivateFile {
         Ok(NewPrivateFile { path: path.into(), file })
     }
 
-    /// Creates the file.
     pub fn finish(mut self, text: &str) -> anyhow::Result<()> {
         let mut write = || {
             self.file.write_all(text.as_bytes())?;

@@ -5,7 +5,6 @@
 
 use std::collections::HashSet;
 
-/// The kind of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RegisterAccess {
     /// Wrote this value.
@@ -17,11 +16,10 @@ pub enum RegisterAccess {
 /// An operation on the register. All times are of the same clock, in nanoseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RegisterOp {
-    /// When it was called.
+    /// When the operation was called.
     pub call: u64,
-    /// When it returned. `None` if it is unknown whether it took effect or will do so later.
+    /// When the operation returned. `None` if it is unknown whether it took effect or will do so later.
     pub end: Option<u64>,
-    /// Its kind.
     pub did: RegisterAccess,
 }
 
@@ -85,7 +83,6 @@ impl Events {
     }
 }
 
-/// Whether the history is linearizable.
 pub fn is_linearizable(ops: &[RegisterOp]) -> bool {
     let mut events = Events::new(ops);
     let mut left = ops.iter().filter(|op| op.end.is_some()).count();

@@ -122,7 +122,6 @@ impl Net {
         tool("ip", &["-n", &host, "link", "set", "lo", "up"])
     }
 
-    /// The address of a host.
     pub fn addr(&self, host: &str) -> IpAddr {
         let at = self.hosts.iter().position(|h| h == host).expect("a host of this network");
         address(at + 1)
@@ -145,7 +144,7 @@ impl Net {
         tool("ip", &["link", "set", &cable(host), "up"])
     }
 
-    /// Loses everything that one host sends to another. The other direction still works.
+    /// Drops all packets from one host to another. The other direction still works.
     pub fn block(&self, from: &str, to: &str) -> anyhow::Result<()> {
         let to = self.addr(to).to_string();
         tool(
@@ -154,7 +153,7 @@ impl Net {
         )
     }
 
-    /// Loses a random part of the packets that a host sends and receives, like a bad cable.
+    /// Drops a random share of the packets that a host sends and receives, like a bad cable.
     pub fn add_packet_loss(&self, host: &str) -> anyhow::Result<()> {
         let chain = |hook: &str| {
             let hooked = format!("{{ type filter hook {hook} priority 0; }}");
@@ -169,7 +168,7 @@ impl Net {
         filter(host, "delete table inet spoilt")
     }
 
-    /// Ends the loss of `block`.
+    /// Undoes `block`.
     pub fn unblock(&self, from: &str, to: &str) -> anyhow::Result<()> {
         tool("ip", &["-n", from, "neigh", "del", &self.addr(to).to_string(), "dev", "eth0"])
     }

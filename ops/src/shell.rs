@@ -1,4 +1,4 @@
-//! Commands in messages, which users paste into a shell.
+//! Quotes arguments for the commands that messages suggest, so that users can paste them into a shell.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -13,7 +13,7 @@ pub fn word(argument: impl AsRef<OsStr>) -> String {
     }
 }
 
-/// Whether a character means only itself in each shell, also at the beginning of a word.
+/// Whether a character needs no quoting in any shell, even at the start of a word.
 fn is_plain(c: char) -> bool {
     c.is_alphanumeric() || "/._-+:,@%".contains(c)
 }

@@ -17,13 +17,13 @@ pub fn shutdown_signal() -> io::Result<impl Future<Output = SignalKind>> {
     signal_unless_ignored(&[SignalKind::hangup(), SignalKind::interrupt(), SignalKind::terminate()])
 }
 
-/// The same for a cluster or a mount. Scripts start these in the background, where the shell has SIGINT ignored,
-/// and can end them by it all the same.
+/// Like `shutdown_signal`, for a cluster or a mount. Handles SIGINT even if it was ignored at the start, as
+/// shells do for background jobs.
 pub fn service_signal() -> io::Result<impl Future<Output = SignalKind>> {
     signal_unless_ignored(&[SignalKind::hangup()])
 }
 
-/// Waits for a signal that asks this process to end. These stay ignored if they were from the start.
+/// Waits for SIGHUP, SIGINT or SIGTERM. Signals in `ignorable` stay ignored if the process started that way.
 fn signal_unless_ignored(ignorable: &[SignalKind]) -> io::Result<impl Future<Output = SignalKind> + use<>> {
     let ignored = ignored_signals(&std::fs::read_to_string("/proc/self/status")?);
     let mut signals = vec![];

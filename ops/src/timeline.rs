@@ -1,5 +1,5 @@
-//! Records the course of a drill: operations, pauses, failures and repairs. A process runs one drill at a time, and many of its
-//! threads and parts take part in that, so the record belongs to the process. Outside a drill nothing is recorded.
+//! Records the timeline of a drill: operations, pauses, failures and repairs. The timeline is global, since a
+//! process runs one drill at a time and many threads contribute. Outside a drill nothing is recorded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -14,36 +14,32 @@ const SAME_MOMENT: Duration = Duration::from_millis(300);
 
 static CURRENT: Mutex<Option<Timeline>> = Mutex::new(None);
 
-/// What a mark stands for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MarkKind {
-    /// Something breaks.
+    /// A fault is injected.
     Failure,
-    /// Something is done about that.
+    /// A recovery step, such as the restart of a server.
     Step,
-    /// The cluster is whole again.
+    /// The cluster has recovered.
     Repair,
 }
 
-/// Something that has happened. All times count from the first operation or failure.
+/// An event on the timeline. All times count from the first operation or failure.
 #[derive(Clone, Debug)]
 pub struct Mark {
-    /// When.
     pub at: Duration,
-    /// Its kind.
     pub kind: MarkKind,
-    /// What it was.
     pub text: String,
 }
 
 /// A period in which at least one operation waited.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pause {
-    /// When the first of them began.
+    /// Start of the first stalled operation.
     pub from: Duration,
-    /// When the last one ended.
+    /// End of the last stalled operation.
     pub to: Duration,
-    /// Their kinds.
+    /// The kinds of operations that stalled.
     pub kinds: BTreeSet<&'static str>,
 }
 
@@ -64,22 +60,23 @@ fn with<T>(work: impl FnOnce(&mut Timeline) -> T) -> Option<T> {
     CURRENT.lock().expect("never poisoned").as_mut().map(work)
 }
 
-/// Begins a new record.
+/// Starts recording a new timeline.
 pub fn begin() {
     *CURRENT.lock().expect("never poisoned") = Some(Timeline::default());
 }
 
-/// Ends the record.
+/// Stops recording, and returns the timeline.
 pub fn end() -> Timeline {
     CURRENT.lock().expect("never poisoned").take().unwrap_or_default()
 }
 
-/// Records that something breaks.
+/// Records an injected fault.
 pub fn failure(text: impl Into<String>) {
     with(|timeline| timeline.mark_now(MarkKind::Failure, text.into()));
 }
 
-/// Records a step or a repair, if something is broken: the start of a new cluster is neither.
+/// Records a step or a repair, but only while a failure is unrepaired. This leaves out the start of a new
+/// cluster.
 pub fn after_failure(kind: MarkKind, text: impl Into<String>) {
     with(|timeline| {
         if timeline.marks.last().is_some_and(|last| last.kind != MarkKind::Repair) {
@@ -88,7 +85,7 @@ pub fn after_failure(kind: MarkKind, text: impl Into<String>) {
     });
 }
 
-/// The kinds of operations that wait now, and the pauses so far that have ended after this time.
+/// Returns the kinds of operations that are stalled now, and the pauses that ended later than `after`.
 pub fn look(after: Duration) -> (BTreeSet<&'static str>, Vec<Pause>) {
     let look = |timeline: &mut Timeline| {
         let now = timeline.now();
@@ -107,7 +104,7 @@ pub struct Operation {
 }
 
 impl Operation {
-    /// Records its beginning.
+    /// Records the start of an operation.
     pub fn begin(kind: &'static str) -> Operation {
         let number = with(|timeline| {
             let now = timeline.now();
@@ -118,12 +115,11 @@ impl Operation {
         Operation { kind, began: Instant::now(), number }
     }
 
-    /// Its kind.
     pub fn kind(&self) -> &'static str {
         self.kind
     }
 
-    /// Records its success. Returns how long it took.
+    /// Records the operation's success, and returns its duration.
     pub fn done(self) -> Duration {
         with(|timeline| {
             let slot = (timeline.now().as_millis() / SLOT.as_millis()) as usize;
@@ -161,7 +157,8 @@ impl Timeline {
         }
     }
 
-    /// No earlier wait ends after this one.
+    /// Records a long wait as a pause, merged with the pauses that it overlaps. Waits must be added in the
+    /// order of `to`.
     fn add_wait(&mut self, kind: &'static str, from: Duration, to: Duration) {
         if to - from >= PAUSE_MIN {
             let mut pause = Pause { from, to, kinds: [kind].into() };
@@ -173,7 +170,7 @@ impl Timeline {
         }
     }
 
-    /// When it began, in nanoseconds since 1970.
+    /// When the timeline began, in nanoseconds since 1970.
     pub fn began_ns(&self) -> i64 {
         let began = self.origin.map_or_else(SystemTime::now, |(_, began)| began);
         began.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_nanos() as i64

@@ -1,5 +1,5 @@
 //! Simulates mounts that cache names and attributes: the masters' state machine and leases, the tables of the mounts, and
-//! a model of their kernels run together, with one seed and virtual time. Messages are lost, processes stand still, and
+//! a model of their kernels run together, with one seed and virtual time. Messages are lost, processes are paused, and
 //! the masters elect leaders.
 //!
 //! Every answer that a program gets is compared with the states that the masters' log has produced: a call sees every
@@ -24,13 +24,13 @@ use std::fmt::Debug;
 use std::future::Future;
 use std::rc::Rc;
 
-/// Length of the trace.
+/// Number of recent lines that the trace keeps.
 const TRACE: usize = 200;
 
-/// What can happen in a run.
+/// The parameters of a run, drawn from its seed.
 struct Plan {
     mounts: u64,
-    /// Whether nothing fails, so that nobody has to wait for the end of a lease.
+    /// Whether the run has no faults, so that no change has to wait for a lease to expire.
     is_calm: bool,
     length: Time,
     bounds: CacheBounds,
@@ -71,19 +71,19 @@ struct World {
     positions: RefCell<BTreeMap<RequestId, usize>>,
     /// The latest position that a finished call has seen.
     seen: Cell<usize>,
-    /// When a kernel last had to wait for the lock of a directory before it could drop a name.
+    /// When a kernel last had to wait for the lock of a directory before it could invalidate a name.
     blocked: Cell<Time>,
-    /// Processes without a network, until this time.
+    /// Partitioned processes, and when each partition ends.
     cut: RefCell<BTreeMap<Process, Time>>,
     done: Cell<Done>,
     trace: RefCell<VecDeque<String>>,
 }
 
-/// A call of a program that reads.
+/// A read-only system call of a program.
 #[derive(Clone, Copy, Debug)]
 struct Call {
     began: Time,
-    /// It has to see what finished calls had seen when it began.
+    /// The latest log position that any finished call had seen when this call began. An older state is stale.
     seen: usize,
 }
 
@@ -153,8 +153,8 @@ impl World {
         Call { began: self.tasks.now(), seen: self.seen.get() }
     }
 
-    /// Compares what a call has read with the states of the log. `own` are changes on the same machine that were under way
-    /// during the call: it may have missed them, and only them.
+    /// Checks that a call has read a state of the log from position `first` on. The call may miss only the
+    /// changes in `own`, which ran concurrently on the same machine.
     fn check<T: PartialEq + Debug>(
         &self,
         (first, own): (usize, &BTreeSet<usize>),
@@ -207,13 +207,13 @@ impl World {
 pub struct Done {
     /// Names and attributes that programs have read.
     pub reads: u64,
-    /// Those that the kernel had in its cache.
+    /// Reads served from the kernel's cache.
     pub by_kernel: u64,
-    /// Those that the mount had in its cache.
+    /// Reads served from the mount's cache.
     pub by_mount: u64,
     /// Changes that were carried out.
     pub changes: u64,
-    /// What mounts had to drop for them.
+    /// Invalidations that mounts have carried out.
     pub drops: u64,
 }
 

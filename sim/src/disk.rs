@@ -60,13 +60,12 @@ impl Sparse {
 
 #[derive(Clone, Debug, Default, Hash)]
 struct FileBytes {
-    /// What a read returns.
+    /// The content that reads return.
     seen: Sparse,
-    /// What a power failure leaves in any case.
+    /// The content that survives any power failure.
     durable: Sparse,
 }
 
-/// A disk.
 #[derive(Clone, Debug, Default)]
 pub struct MemDisk {
     files: BTreeMap<FileRef, FileBytes>,
@@ -74,7 +73,7 @@ pub struct MemDisk {
     loose: Vec<(FileRef, u64, Bytes)>,
     /// Writes in progress (`begin`).
     begun: BTreeMap<Token, DiskOp>,
-    /// Pages that could not be read once, and so can be from now on.
+    /// Pages that have had a transient read error. A page fails at most once.
     failed_once: BTreeSet<(FileRef, u64)>,
     /// Pages that cannot be read until they are written again.
     unreadable: BTreeSet<(FileRef, u64)>,
@@ -122,7 +121,6 @@ impl MemDisk {
         self.perform(op)
     }
 
-    /// Performs an operation.
     pub fn perform(&mut self, op: DiskOp) -> DiskDone {
         let DiskOp { token, file, kind } = op;
         self.begun.remove(&token);
@@ -177,7 +175,7 @@ impl MemDisk {
 
     fn write(&mut self, file: FileRef, offset: u64, data: Bytes, durable: bool) {
         let bytes = self.files.entry(file).or_default();
-        // On a full disk, a segment could not grow.
+        // Writes must stay within the preallocated segment, which could not grow on a full disk.
         let has_room = offset + data.len() as u64 <= bytes.seen.len;
         assert!(
             has_room || !matches!(file, FileRef::Extents(_)),
@@ -280,7 +278,6 @@ impl MemDisk {
         self.files.get(&file).map_or(0, |f| f.seen.len)
     }
 
-    /// All files of the disk.
     pub fn files(&self) -> Vec<FileRef> {
         self.files.keys().copied().collect()
     }

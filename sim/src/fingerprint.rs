@@ -1,5 +1,5 @@
 //! A hash of everything that the stores of a run send, write and report. Builds that differ only in names
-//! have the same one, since names are left out: messages are hashed as they are encoded, the rest as numbers.
+//! have the same hash, since names are left out: messages are hashed as they are encoded, the rest as numbers.
 
 use chunkserver_core::io::{DiskKind, DiskOp, Output};
 use common::wire::encode;
@@ -36,7 +36,7 @@ impl Fingerprint {
         data.iter().for_each(|part| self.0.write(part));
     }
 
-    /// Adds a value without its names.
+    /// Hashes a value's `Debug` output without its letters, so that renames do not change the hash.
     fn numbers(&mut self, value: &dyn std::fmt::Debug) {
         let mut text = format!("{value:?}");
         text.retain(|c| !c.is_ascii_alphabetic() && c != '_');

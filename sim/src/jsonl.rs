@@ -83,7 +83,6 @@ struct Pushing {
     until: Instant,
 }
 
-/// A node.
 struct JsonNode<W> {
     out: W,
     name: String,
@@ -385,7 +384,7 @@ impl<W: Write> JsonNode<W> {
                         let line = json!({"peer": HEXLOWER.encode(&encode(&msg)), "data": HEXLOWER.encode(&data.concat())});
                         self.link_send(&name, line)?;
                     }
-                    // The upper half of a connection number is the node that asks; 0 stands for this one.
+                    // The upper 32 bits of a connection number identify the requesting node; 0 is this node.
                     Output::Reply { conn, msg, .. } => match conn >> 32 {
                         0 => self.write_progress(conn, msg)?,
                         asker => {
@@ -469,7 +468,7 @@ impl<W: Write> JsonNode<W> {
         let Some(from) = self.store_named(src) else { return Ok(()) };
         let link = self.links.entry(src.into()).or_default();
         let number = body["number"].as_u64().unwrap_or(0);
-        /// How far ahead of its turn a line may arrive.
+        /// Size of the reordering window, in lines.
         const EARLY_MAX: u64 = 4096;
         if number > link.received && number < link.received + EARLY_MAX {
             link.early.insert(number, body["line"].clone());
@@ -531,7 +530,7 @@ fn unhex(text: &str) -> Option<Vec<u8>> {
     HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()
 }
 
-/// Formats JSON with a space after each colon and comma, and with `type` first, like the samples.
+/// Formats JSON with a space after each colon and comma, and with `type` first, like the examples at the top of this file.
 fn spaced(value: &Value) -> String {
     match value {
         Value::Object(map) => {

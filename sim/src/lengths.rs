@@ -1,9 +1,9 @@
-//! Simulates one file on a mount while another machine writes to it: the real `FileView`, around it what the mount's
-//! process does, and a model of the kernel's pages, length and attributes.
+//! Simulates one file on a mount while another machine writes to it: the real `FileView`, inside a model of
+//! the mount's process and of the kernel's page cache, file length and attributes.
 //!
-//! No program may read a zero, since nobody writes one. `open` finds what was written before it began, and a change
-//! through a mapping stays. Two races that FUSE leaves open are not modelled: others never shorten the file, and the kernel
-//! takes the answer to `chmod` at once, before the file can grow again.
+//! No program may read a zero, since nobody writes one. `open` must see all earlier writes, and a write
+//! through a mapping must persist. Two races that FUSE leaves open are not modelled: other machines never
+//! shorten the file, and the kernel applies the reply to `chmod` at once, before the file can grow again.
 
 mod kernel;
 mod mount;
@@ -16,19 +16,18 @@ use mount::Mount;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-/// Length of a run.
 const LENGTH: Span = Span::from_ms(1500);
-/// What writers append, and what a program writes through its mapping.
+/// The byte values that writers append, and that a program writes through its mapping.
 const APPENDED: u8 = 1;
 const MAPPED: u8 = 2;
-/// The file begins with this many bytes. The first one counts overwrites, and has a page of its own.
+/// Initial length of the file. The first byte counts overwrites, and appends never touch its page.
 const FIRST_BYTES: usize = kernel::PAGE + 1;
 
 struct World {
     tasks: Scheduler,
     /// The file, as the servers have it.
     data: RefCell<Vec<u8>>,
-    /// The number of writes to it.
+    /// The number of writes to the file.
     serial: Cell<u64>,
     kernel: Kernel,
     mount: Mount,
@@ -37,7 +36,7 @@ struct World {
 }
 
 impl World {
-    /// A message travels, or a thread waits for a processor.
+    /// Simulates a network or scheduling delay.
     async fn delay(&self) {
         let most = if self.tasks.chance(0.1) { 8_000_000 } else { 200_000 };
         self.tasks.sleep(Span(self.tasks.random(1..most))).await;
@@ -106,7 +105,7 @@ async fn reopen(world: Rc<World>, pause_ms: u64) {
         let is_appending = world.kernel.is_locked();
         world.open(writes).await;
         world.stat().await;
-        // An append of this machine shows its data only when it returns.
+        // A local append becomes visible only when it returns.
         let is_excused = is_appending || world.kernel.is_locked();
         let found = world.kernel.length();
         assert!(found >= length || is_excused, "`open` finds the end at {found} instead of {length}");
@@ -124,7 +123,7 @@ async fn look(world: Rc<World>, pause_ms: u64) {
         match world.tasks.random(0..4) {
             0 => world.look_up().await,
             1 => world.set_mode().await,
-            // The masters have the mount drop the attributes.
+            // An invalidation from the masters.
             2 => world.kernel.drop_attributes(),
             _ => drop(world.stat().await),
         }
@@ -142,7 +141,7 @@ async fn map(world: Rc<World>, pause_ms: u64) {
     }
 }
 
-/// Appends past the kernel's pages.
+/// Appends with direct I/O, bypassing the page cache.
 async fn append(world: Rc<World>, pause_ms: u64) {
     world.open(true).await;
     loop {
@@ -151,7 +150,8 @@ async fn append(world: Rc<World>, pause_ms: u64) {
     }
 }
 
-/// Writes at the end or overwrites a byte, through the kernel's pages. It drops these whenever the time of the file has changed.
+/// Appends or overwrites a byte through the page cache, which the kernel invalidates whenever the file's
+/// mtime changes.
 async fn write_buffered(world: Rc<World>, pause_ms: u64, offset: Option<u64>) {
     world.open(true).await;
     for byte in (1..=u8::MAX).cycle() {
@@ -188,7 +188,8 @@ pub fn run(seed: u64) -> Result<u64, Failure> {
         (0..tasks.random(0..3)).for_each(|_| tasks.spawn(0, follow(world.clone(), pause_ms())));
         (0..tasks.random(1..4)).for_each(|_| tasks.spawn(0, reopen(world.clone(), pause_ms())));
         (0..tasks.random(0..3)).for_each(|_| tasks.spawn(0, look(world.clone(), pause_ms())));
-        // With both, a program could write to a byte that another machine has written, too.
+        // At most one local writer: with several, a program could write a byte that another machine has also
+        // written.
         match tasks.random(0..5) {
             0 => tasks.spawn(0, map(world.clone(), pause_ms())),
             1 => tasks.spawn(0, append(world.clone(), pause_ms())),

@@ -75,15 +75,16 @@ pub struct Violation {
 
 /// Number of stores, which are also the replicas of the chunk.
 const STORES: u32 = 3;
-/// The time at the beginning.
+/// The initial virtual time.
 const BEGINNING: Time = Time(1_000_000_000);
 /// The length of a lease in milliseconds: it never ends by itself.
 const FOR_EVER: u64 = u64::MAX;
 /// Number of successive timers after which the system must be at rest.
 const FIRES_MAX: u32 = 400;
-/// The same while a store is down. Everything that is possible without it has happened by then.
+/// Maximum number of successive timers while a store is down. That is enough for all progress possible
+/// without the store.
 const FIRES_DOWN_MAX: u32 = 3;
-/// The connection of the checker. Those of clients have their numbers.
+/// The checker's connection id. Each client uses its own number.
 const CHECKER: u64 = u64::MAX;
 /// Number of results that each of the two caches keeps before it forgets the older half.
 const KNOWN_MAX: usize = 50_000;
@@ -102,7 +103,7 @@ struct Server {
 }
 
 impl Server {
-    /// Handles an input, or else the next disk operation. Returns what concerns others.
+    /// Handles an input, or else the next disk operation. Returns all outputs except disk operations.
     fn step(&mut self, now: Time, input: Option<Input>, slow_disk: bool) -> Vec<Output> {
         let next = || Input::Disk(self.disk.perform(self.ops.pop_front().expect("enabled")));
         let mut inputs = VecDeque::from([input.unwrap_or_else(next)]);
@@ -129,7 +130,7 @@ impl Server {
     }
 }
 
-/// Remembers the steps and reads of servers. Most states differ only in other servers.
+/// Memoises the steps and reads of each server, since most states share that server's state with many others.
 #[derive(Default)]
 struct ResultCache {
     steps: Recent<(Arc<Server>, Arc<[Output]>)>,
@@ -139,7 +140,7 @@ struct ResultCache {
 /// Everything that a result depends on: the hashes of the server and of its input, and the time.
 type Causes = (u64, u64, Time);
 
-/// Recent results by their causes.
+/// A cache with two generations, which evicts the older one when the newer is full.
 struct Recent<T> {
     latest: HashMap<Causes, T>,
     before: HashMap<Causes, T>,
@@ -193,7 +194,7 @@ impl<T> Debug for Hashed<T> {
 struct Writer {
     seq: u64,
     waits: bool,
-    /// The store that was asked, and the start of its process. If that process ends, there is no answer.
+    /// The store that got the request, and its incarnation. If that process ends, no reply comes.
     asked: (usize, u64),
     /// Whether no answer will come any more; else the time at which the request was refused, if it was.
     gets_no_reply: bool,
@@ -493,7 +494,7 @@ impl State {
         self.wires.entry((from, to, bulk)).or_default().push_back(input.into());
     }
 
-    /// Has a server handle an input, or else its next disk operation.
+    /// Lets a server handle an input, or without one its next disk operation.
     fn step(&mut self, n: usize, input: Option<Hashed<Input>>, bounds: &Bounds) {
         let key = (self.servers[n].hash, input.as_ref().map_or(0, |input| input.hash), self.now);
         let known = self.known.borrow_mut().steps.get(&key);
@@ -722,8 +723,7 @@ impl State {
                 for n in 0..STORES as usize {
                     if self.servers[n].node.is_some() {
                         self.step(n, Some(Input::Wake.into()), bounds);
-                        // The masters repeat an instruction until it is carried out. A store may put off a
-                        // copy until then.
+                        // The masters repeat an instruction until it is carried out. A store may postpone a copy until the repetition.
                         let store = StoreId(n as u32 + 1);
                         let is_instructed = !self.masters.removals_for(store, 1).0.is_empty()
                             || !self.masters.repairs_for(store).is_empty();
@@ -738,7 +738,7 @@ impl State {
 
     // --- what must hold --------------------------------------------------------------------
 
-    /// The whole chunk, if this replica serves it at once; `None` if it refuses or must ask first.
+    /// The whole chunk, if this replica serves it at once; `None` if it refuses or must contact another store first.
     fn read(&self, store: StoreId) -> Option<Vec<u8>> {
         let server = &self.servers[store.0 as usize - 1];
         let key = (server.hash, self.masters_hash, self.now);
@@ -775,7 +775,7 @@ impl State {
         None
     }
 
-    /// P2: a read returns everything that was acknowledged before.
+    /// Checks guarantee P2: a read returns everything that was acknowledged before.
     fn check_reads(&self) {
         for n in 1..=STORES {
             let Some(bytes) = self.read(StoreId(n)) else { continue };
@@ -787,7 +787,7 @@ impl State {
         }
     }
 
-    /// P1, P3: when nothing more can happen, all writes are acknowledged, each record is there once, and all
+    /// Checks guarantees P1 and P3: when nothing more can happen, all writes are acknowledged, each record is there once, and all
     /// replicas are equal.
     fn check_end(&self, bounds: &Bounds) {
         assert!(

@@ -11,9 +11,9 @@ use std::sync::Once;
 /// A broken guarantee.
 #[derive(Clone, Debug)]
 pub struct Failure {
-    /// The guarantee.
+    /// The message of the failed check.
     pub what: String,
-    /// The events before it.
+    /// The events that led to the failure.
     pub trace: Vec<String>,
 }
 

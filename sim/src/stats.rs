@@ -7,7 +7,7 @@ pub struct RunStats {
     pub acked: u64,
     /// Reads during the run that returned the right data.
     pub reads: u64,
-    /// Number of these that read the disk of a store directly.
+    /// The subset of `reads` that read a store's disk directly.
     pub direct_reads: u64,
     /// Attempts to add a replica.
     pub repairs: u64,
@@ -17,7 +17,7 @@ pub struct RunStats {
     pub lost: u64,
     /// Data that was defragmented, in bytes. Only the last process of each store counts.
     pub defragmented_bytes: u64,
-    /// The same for data that compaction has moved.
+    /// Bytes that compaction has moved. Only the last process of each store counts.
     pub compacted_bytes: u64,
     /// Chunks that were created as clones of others.
     pub clones: u64,

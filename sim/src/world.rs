@@ -121,7 +121,8 @@ pub(crate) fn create(path: String, chunk: bool) -> Mutation {
     }
 }
 
-/// Something that happens at a point in virtual time. `life` is the start of the store's process.
+/// An event in virtual time. `incarnation` identifies the store's process, and changes with each kill and
+/// restart.
 enum Event {
     /// A fault, by its number in the plan.
     Fault { number: usize },
@@ -147,7 +148,7 @@ enum Event {
     Register { store: usize, life: u64 },
     /// The next heartbeat of a store is due.
     SendHeartbeat { store: usize, life: u64, session: SessionId },
-    /// A store that has parts in jobs sends another one in between.
+    /// An extra heartbeat is due, so that erasure coding jobs and fences advance sooner.
     EarlyHeartbeat { store: usize, life: u64, session: SessionId },
     /// A heartbeat arrives at the masters.
     Heartbeat {
@@ -159,17 +160,17 @@ enum Event {
         snapshot: u64,
         fences: EnforcedFences,
     },
-    /// The answer arrives at the store.
+    /// The reply to a heartbeat arrives at the store.
     HeartbeatAnswer { store: usize, life: u64, answer: Box<HeartbeatAnswer> },
     /// The store learns that its lease has ended.
     Lapsed { store: usize, life: u64, session: SessionId },
     /// A request to the masters, sent under this lease.
     Ask { store: usize, life: u64, session: SessionId, ask: MasterQuery, since: Time },
-    /// A request reaches the masters after its store has given it up.
+    /// A request reaches the masters after it has timed out at the store.
     GivenUp { store: usize, session: SessionId, ask: MasterQuery },
-    /// The client that wanted a clone waits no longer.
+    /// A client's clone request times out.
     CloneOver { number: u64 },
-    /// The client that truncates a file has waited for an answer.
+    /// A truncating client's request times out.
     Truncator { number: usize },
     /// The leader runs its background tasks.
     Tend,
@@ -181,12 +182,12 @@ enum Event {
     GiveUp { store: usize },
     /// The image replaces the store's disk.
     SetBack { store: usize, image: Box<images::DiskImage> },
-    /// Another master continues, because all are lost.
+    /// A new master recovers the cluster after the loss of all masters.
     Recover,
 }
 
 impl Event {
-    /// The process that must still be running when the event comes, and its start.
+    /// The store and incarnation that must still be running for the event to take effect.
     fn process(&self) -> Option<(usize, u64)> {
         match self {
             Event::Step { store, life, .. }
@@ -212,30 +213,30 @@ struct Server {
     node: Option<Node>,
     life: u64,
     session: SessionId,
-    /// How much faster than the masters' clock its clock runs, in millionths.
+    /// Drift of this store's clock against the masters' clock, in parts per million.
     drift_ppm: i64,
     /// The process is paused until then.
     paused: Option<Time>,
-    /// Its disk completes nothing until then.
+    /// The disk completes no operation before this time.
     hung_until: Time,
-    /// Whether it never returns.
+    /// Whether the store has failed permanently.
     lost: bool,
-    /// It is cut off from the masters until then.
+    /// The store cannot reach the masters before this time.
     deaf_until: Time,
     woken_at: Option<Time>,
-    /// Instructions that were carried out durably, for the next heartbeat.
+    /// Replica removals that are durable, for the next heartbeat to confirm.
     done: Vec<ReplicaRemoval>,
-    /// Its validity table, which is lost with the process.
+    /// Lost when the process ends.
     validity_table: direct_reads::ValidityTable,
-    /// The truncations of which it has heard.
+    /// How far the store has received the masters' list of truncations.
     heard: TruncationCursor,
-    /// The fences that it enforces under its present lease.
+    /// The fences that the store enforces under its present lease.
     fences: EnforcedFences,
-    /// When it sends its next early heartbeat.
+    /// When the store sends its next early heartbeat.
     early_heartbeat: Time,
-    /// The position of its log that the masters have.
+    /// The store's log position as recorded by the masters.
     recorded: RecordedPosition,
-    /// Whether it is starting from an earlier image of its disk.
+    /// Whether the store is starting from an earlier image of its disk.
     is_set_back: bool,
 }
 
@@ -265,19 +266,16 @@ struct PendingWrite {
 /// An acknowledged write.
 #[derive(Clone, Debug)]
 pub struct AckedWrite {
-    /// The client.
     pub client: usize,
-    /// The id under which it was sent.
+    /// The client id under which the write was sent.
     pub id: ClientId,
-    /// The chunk.
     pub handle: ChunkHandle,
     /// First byte in the chunk.
     pub offset: u64,
-    /// The data.
     pub data: Bytes,
-    /// Its sequence number.
+    /// The write's sequence number in its chunk.
     pub serial: u64,
-    /// Whether it was an append.
+    /// Whether the write was an append.
     pub append: bool,
     /// Time of the first attempt.
     pub begun_at: Time,
@@ -288,12 +286,12 @@ pub struct AckedWrite {
 }
 
 impl AckedWrite {
-    /// The byte of the chunk after its last one.
+    /// The offset in the chunk just past this write.
     fn end(&self) -> u64 {
         self.offset + self.data.len() as u64
     }
 
-    /// Writes its data into a model of the chunk.
+    /// Applies this write to a model of the chunk.
     fn apply_to(&self, model: &mut Vec<u8>) {
         model.resize(model.len().max(self.end() as usize), 0);
         model[self.offset as usize..self.end() as usize].copy_from_slice(&self.data);
@@ -307,11 +305,11 @@ struct Writer {
     seq: u64,
     wanted: Option<PendingWrite>,
     left: u32,
-    /// After a lost answer, the client does not ask again before this time.
+    /// After a lost reply, the client does not retry before this time.
     thinks_until: Time,
-    /// It begins no write before this time.
+    /// The client begins no write before this time.
     rests_until: Time,
-    /// The last snapshot of which it has heard.
+    /// The latest snapshot that the client knows of.
     stamp: u64,
 }
 
@@ -341,22 +339,20 @@ pub struct World {
     next_read: u64,
     /// Requests for the place of data on disk: chunk and first byte.
     locating: BTreeMap<u64, (ChunkHandle, u64)>,
-    /// Configurations as readers remember them. Readers ask the masters only rarely.
+    /// Chunk configurations as cached by readers, which rarely refresh them.
     remembered: Vec<ChunkConfig>,
-    /// The answer to the checker.
+    /// The reply to the checker's current read.
     caught: Option<Result<Vec<u8>, Code>>,
-    /// What is counted during the run.
     pub stats: RunStats,
     /// When the last message on each connection arrives (sender, receiver, class). Connections deliver in
     /// order.
     last_arrival: BTreeMap<(usize, usize, bool), Time>,
     /// Writes with unknown outcome to chunks that were truncated away.
     unknown: Vec<(ChunkHandle, Range<usize>)>,
-    /// Acknowledged writes.
     pub acked: Vec<AckedWrite>,
     /// One line for each event, to compare two runs.
     pub trace: Vec<String>,
-    /// Of the stores' outputs, if requested.
+    /// Hash of the stores' outputs, if requested.
     pub fingerprint: Option<Fingerprint>,
 }
 
@@ -374,18 +370,17 @@ const SLOW: f64 = 0.003;
 const SLOW_READ: f64 = 0.02;
 const SLOW_DISK: (u64, u64) = (100_000_000, 800_000_000);
 const SLOW_MASTERS: (u64, u64) = (300_000_000, 1_500_000_000);
-/// Length of a segment of the log on rough disks, in bytes.
+/// Length of a log segment with `Options::rough_disks`.
 const SHORT_SEGMENT_BYTES: u64 = 256 * 1024;
 /// Delay of data on a busy link, in nanoseconds.
 const BUSY_LINK: (u64, u64) = (150_000_000, 350_000_000);
 /// Delay of late messages, in nanoseconds. Leases can end in this time.
 const LATE_BY: (u64, u64) = (10_000_000, 4_000_000_000);
-/// Probability that an answer to a write is lost, and that the client then waits long before it asks again.
+/// Probability that an answer to a write is lost, and that the client then waits long before it retries.
 const ANSWERS_LOST: f64 = 0.1;
 const LONG_THOUGHTS: f64 = 0.3;
 /// Probability that a reader asks the masters for the configuration before it reads.
 const READERS_ASK: f64 = 0.02;
-/// Time between two reads.
 const READ_EVERY: Span = Span(3_000_000);
 
 impl World {
@@ -435,7 +430,8 @@ impl World {
             world.servers.push(Server { id: StoreId(n + 1), config, disk, drift_ppm, ..Server::default() });
             world.restart(n as usize);
         }
-        // Saved plans repeat their runs only if a random number is drawn here with just these options.
+        // Draw a random number only with exactly these options, or saved plans would no longer reproduce
+        // their runs.
         let is_drawn = options.losses_unsaid || options.damages > 0 || options.uploads > 0;
         let salt = if is_drawn { world.rng.random() } else { 0 };
         let command = Command::Rules { number: world.plan.rules.unwrap_or(master_core::RULES) };
@@ -517,7 +513,7 @@ impl World {
         self.plan.options.server_of(self.index(id))
     }
 
-    /// The registration of a store, with its server and the rack of that.
+    /// The registration request of a store, with the id and rack of its server.
     fn registration(&self, n: usize, store: Option<StoreId>) -> Register {
         let Register { server_uuid, rack, .. } = register(self.plan.options.server_of(n), None, 0);
         Register { server_uuid, rack, ..register(n, store, self.servers[n].life) }
@@ -527,12 +523,13 @@ impl World {
         id.0 as usize - 1
     }
 
-    /// Whether a store never returns. A recovery names one that does not exist where nobody has a replica.
+    /// Whether a store has failed permanently. Also true for the nonexistent store that a recovery assigns to
+    /// chunks without any replica.
     fn has_lost(&self, id: StoreId) -> bool {
         self.servers.get(self.index(id)).is_none_or(|server| server.lost)
     }
 
-    /// The number of a store's process. Events for a store that does not exist are ignored.
+    /// The current incarnation of a store, or 0 for a nonexistent store, whose events are ignored.
     fn life(&self, n: usize) -> u64 {
         self.servers.get(n).map_or(0, |server| server.life)
     }
@@ -580,7 +577,7 @@ impl World {
         self.at(at, Event::Step { store: to, life, input: Box::new(input) });
     }
 
-    /// Gives a process an input that no other store sends.
+    /// Delivers an input that does not come from another store, after a link delay.
     fn tell(&mut self, n: usize, input: Input) {
         self.later(Event::Step { store: n, life: self.life(n), input: Box::new(input) });
     }
@@ -628,7 +625,8 @@ impl World {
         }
     }
 
-    /// Kills a store for good. It is declared lost after this time, if the plan does that at all.
+    /// Kills a store permanently. Unless `losses_unsaid` is set, the store is declared lost `after` this
+    /// long.
     fn lose(&mut self, store: usize, told: bool, after: Span) {
         self.kill(store, false, told);
         self.servers[store].lost = true;
@@ -661,7 +659,7 @@ impl World {
                 let until = self.now + Span::from_ms(ms);
                 self.cuts.push(ConnectionFault { from, to, until, breaks });
                 if breaks {
-                    // No new connection can be made until then.
+                    // The sender notices the broken connection, and cannot reconnect until the fault ends.
                     let heard = self.servers[to].id;
                     self.tell(from, Input::PeerUnreachable { peer: heard });
                 }
@@ -925,7 +923,7 @@ impl World {
                 return;
             }
             if let Some(end) = self.servers[n].paused {
-                // Events keep their order.
+                // Defer the event until the pause ends. Deferred events keep their order.
                 return self.at(end + Span(1), event);
             }
             if self.servers[n].life != life {

@@ -1,5 +1,5 @@
 //! Simulates mounts that delay their changes of names: the masters' state machine and the mounts' queues run together,
-//! with one seed and virtual time, while messages are lost and processes stand still or die. Every answer is compared
+//! with one seed and virtual time, while messages are lost and processes are paused or killed. Every answer is compared
 //! with a reference, in which each change takes effect at once.
 
 mod client;
@@ -25,31 +25,31 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
-/// Length of the trace.
+/// Number of recent lines that the trace keeps.
 const TRACE: usize = 80;
 /// A client sends a request again after this time.
 const ATTEMPT: Span = Span::from_ms(1200);
 
-/// While stores hang for longer than this, everything looks less often whether it can go on.
+/// While stores hang for longer than this, tasks poll less often, which keeps the run fast.
 const SHORT_HANG: Span = Span::from_ms(5000);
 
-/// Why stores do not have the bytes of a file.
+/// Why a file's data could not be written to the stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Unstored {
-    /// They have not answered for so long that the write was given up.
+    /// The write timed out.
     Unknown,
-    /// They refuse them for good.
+    /// The stores refuse the data permanently.
     Refused,
 }
 
-/// The bytes of a file.
+/// The lengths of a file. Its content is not simulated.
 #[derive(Clone, Copy, Debug, Default)]
 struct Data {
     /// Length for the programs that write.
     written: u64,
     /// Length on all replicas.
     durable: u64,
-    /// The greatest length that it had when a program closed it.
+    /// The greatest length that the file had when a program closed it.
     closed: u64,
     is_refused: bool,
 }
@@ -71,7 +71,7 @@ struct World {
     model: RefCell<Model>,
     files: RefCell<BTreeMap<FileId, Data>>,
     trace: RefCell<VecDeque<String>>,
-    /// Processes without a network, until this time.
+    /// Partitioned processes, and when each partition ends.
     cut: RefCell<BTreeMap<Process, Time>>,
     /// How likely a message is lost at present.
     losses: Cell<f64>,
@@ -99,7 +99,7 @@ impl World {
     }
 
     /// Sends a request to the masters until it is answered, or may not be sent again. Messages are lost,
-    /// late, and repeated. The deadline is one of `awake`.
+    /// late, and repeated. `deadline` is on the clock of `Scheduler::monotonic_now`.
     async fn ask(
         self: &Rc<Self>,
         by: Asker,
@@ -151,7 +151,7 @@ impl World {
         self.tasks.sleep(Span(self.tasks.random(50_000..late))).await;
     }
 
-    /// Waits before something looks again whether it can go on.
+    /// Sleeps between two polls of a condition, for longer during a long hang of the stores.
     async fn look_again(&self, ms: u64) {
         let hangs_long = self.plan.hangs(self.tasks.now())
             && self.tasks.now().since(self.plan.hang.0) > SHORT_HANG
@@ -188,7 +188,7 @@ impl World {
         Ok(())
     }
 
-    /// The close of a file with this length returns to its program.
+    /// Records the length that a file has when `close` returns.
     fn closed(&self, file: FileId, length: u64) {
         let mut files = self.files.borrow_mut();
         let data = files.entry(file).or_default();
@@ -201,14 +201,14 @@ impl World {
         self.files.borrow().get(&attr.file).filter(|_| has_primary).map_or(0, |data| data.durable)
     }
 
-    /// A client has found a file by its name: it has all bytes that it had when it was closed.
+    /// Checks that a file found by name is at least as long as when it was closed.
     fn check_bytes(&self, attr: &Attr) {
         let (file, length) = (attr.file, attr.length.max(self.durable(attr)));
         let Some(Data { closed, .. }) = self.files.borrow().get(&file).copied() else { return };
         assert!(length >= closed, "{file} has {length} bytes, but {closed} when it was closed");
     }
 
-    /// At the end, all masters would have the same state, also those that start from a snapshot of it.
+    /// Checks the invariants of the masters' state, and that a Raft snapshot restores the same state.
     fn check_state(&self) {
         let encode = |state: &Metadata| {
             let mut parts = vec![];
@@ -233,7 +233,7 @@ impl World {
 pub struct Done {
     /// Changes of names.
     pub changes: u64,
-    /// Those of them that mounts had made before the masters knew them.
+    /// The subset of `changes` that mounts made locally and sent later.
     pub delayed: u64,
     /// Mounts that have lost their delegations, or were unmounted.
     pub ended: u64,

@@ -1,7 +1,6 @@
 //! Simulates the life of an uneven cluster: the real `Metadata`, planner and conversions, over disks that are only numbers. It
 //! fills up and is emptied, its policies change, and its disks fail, are added, replaced, drained and switched off.
-//! `checks.rs` says what must hold for each step, and whenever the cluster has come to rest. Every fifth life is that of
-//! tenants instead (`tenants.rs`).
+//! `checks.rs` says what must hold for each step, and whenever the cluster has come to rest. Every fifth seed simulates tenants with quotas instead (`tenants.rs`).
 
 mod checks;
 mod cluster;
@@ -28,12 +27,12 @@ const CODES: [&str; 3] = ["2+2", "3+2", "4+2"];
 /// The smallest disk, in bytes. The largest one is a hundred times as large.
 const CAPACITY_MIN: u64 = 512 << 20;
 
-/// What runs have done.
+/// Statistics of one or more runs.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Done {
     /// Replicas that were copied.
     pub copies: u64,
-    /// Those of them that moved to another disk of their server.
+    /// The subset of `copies` that moved to another disk of the same server.
     pub within_servers: u64,
     /// Conversions and rebuilds.
     pub jobs: u64,
@@ -54,7 +53,7 @@ impl std::ops::Add for Done {
     }
 }
 
-/// Runs one life.
+/// Simulates the lifetime of one cluster.
 ///
 /// # Errors
 /// A check has failed.
@@ -70,7 +69,7 @@ pub fn run(seed: u64) -> Result<Done, Failure> {
     outcome.map(|()| life.cluster.done).map_err(|what| Failure { what, trace: life.cluster.trace })
 }
 
-/// A cluster, and what happens to it.
+/// A cluster and the generator of its random events.
 struct Life {
     cluster: Cluster,
     rng: StdRng,
@@ -80,7 +79,8 @@ struct Life {
 
 impl Life {
     fn run(&mut self) {
-        // Some clusters begin with the last version whose entries do not name their stores.
+        // Some clusters start at the last state machine version without the planner, and are upgraded
+        // halfway.
         let upgrade_at = if self.rng.random_bool(0.2) { EVENTS / 2 } else { 0 };
         self.cluster.apply(Command::Rules { number: Feature::Planner.version() - 1 });
         self.found();
@@ -147,7 +147,7 @@ impl Life {
         }
     }
 
-    /// Adds a disk to the server of another one.
+    /// Adds a disk to the server that has the store `beside`.
     fn add_disk(&mut self, beside: StoreId) -> StoreId {
         let (capacity, other) = (self.capacity(), self.cluster.disk(beside).register.clone());
         self.cluster.add_disk(other.server_uuid, other.rack, capacity)

@@ -18,11 +18,11 @@ use std::time::{Duration, SystemTime};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// How long the gateway may be silent. A put gets one more second for each block.
+/// Timeout for the gateway's replies. A put gets one more second for each block.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// Maximum size of a listing or an error.
 const XML_BYTES_MAX: usize = 8 << 20;
-/// What is encoded in the values of a query.
+/// Characters that are percent-encoded in query values.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 const UNSIGNED: &str = "UNSIGNED-PAYLOAD";
 const SIGNED_HEADERS: &str = "host;x-amz-content-sha256;x-amz-date";
@@ -39,7 +39,7 @@ pub(super) struct Endpoint {
 }
 
 impl Endpoint {
-    /// The one that the variables of the AWS tools name.
+    /// Reads the endpoint and the key from the `AWS_*` environment variables.
     pub fn of_environment() -> anyhow::Result<Endpoint> {
         let variable = |name| {
             std::env::var(name).ok().with_context(|| {
@@ -93,7 +93,7 @@ impl Connection {
         let socket = socket.with_context(|| format!("connect to the gateway at {}", endpoint.address))?;
         socket.set_nodelay(true)?;
         let (sender, connection) = handshake(TokioIo::new(socket)).await?;
-        // Its errors are those of the requests, too.
+        // Errors of the connection also surface in its requests, so the task's result is ignored.
         tokio::spawn(connection);
         Ok(Connection { endpoint: endpoint.clone(), bucket: bucket.into(), sender })
     }

@@ -9,9 +9,9 @@ use client::objects::{Bucket, Content, OBJECT_PAGE_MAX, Put};
 use futures::TryStreamExt;
 use std::ops::Range;
 
-/// What the keys of the listing begin with.
+/// Key prefix of the objects in the listing benchmark.
 const LISTED: &str = "work/listed/";
-/// Number of these keys in one directory.
+/// Number of listed keys in one directory.
 const KEYS_PER_DIRECTORY: u64 = 10_000;
 
 /// The key at a position of the listing.
@@ -19,7 +19,7 @@ fn listed_key(n: u64) -> String {
     format!("{LISTED}{:05}/{n:09}", n / KEYS_PER_DIRECTORY)
 }
 
-/// A way to the objects of the bucket.
+/// The interface through which a worker accesses the bucket.
 pub(super) enum Access {
     Library(Bucket),
     Gateway(Connection),
@@ -70,7 +70,7 @@ impl Access {
 #[derive(Clone)]
 pub(super) struct Objects {
     pub prefix: String,
-    /// Each object consists of `blocks` times this.
+    /// Each object consists of `blocks` copies of this data.
     pub block: Bytes,
     pub blocks: u64,
 }
@@ -86,7 +86,6 @@ pub(super) struct Transfers {
     pub access: Access,
     pub objects: Objects,
     pub is_put: bool,
-    /// The numbers of the objects.
     pub numbers: Box<dyn Iterator<Item = u64> + Send>,
 }
 

@@ -21,7 +21,7 @@ const CLUSTER: &str = "cluster";
 /// A host that joins. An interrupted attempt is continued by the next one, with the same keys.
 pub struct Joining {
     dir: PathBuf,
-    /// What this attempt has created, outer directories first.
+    /// Paths that this attempt has created, outer directories first.
     created: Vec<PathBuf>,
     _lock: File,
 }
@@ -37,7 +37,7 @@ pub struct Admitted {
 }
 
 impl Joining {
-    /// Begins in a directory without a cluster, or continues.
+    /// Starts or resumes joining, in a directory without a cluster.
     ///
     /// # Errors
     /// The directory contains other files that would be in the way, or has begun to join another cluster.
@@ -52,7 +52,7 @@ impl Joining {
                 found.trim(),
                 joining.display()
             ),
-            // That cluster has not admitted this host.
+            // An earlier attempt was for another cluster, which never admitted this host.
             Ok(_) => true,
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 unfinished::check_unused(dir)?;
@@ -73,7 +73,7 @@ impl Joining {
         Ok(Joining { dir: dir.canonicalize()?, created, _lock: lock })
     }
 
-    /// Place for a key or credential of this host.
+    /// The temporary path for a key or credential of this host.
     pub fn file(&self, name: &str) -> PathBuf {
         self.dir.join(JOINING).join(name)
     }
@@ -92,8 +92,8 @@ impl Joining {
         }
     }
 
-    /// Creates the directories of the servers, and at last `cluster.toml`, by which the directory belongs to the
-    /// cluster. Can be repeated.
+    /// Creates the directories of the servers, and finally `cluster.toml`, which marks the join as complete.
+    /// Idempotent.
     pub fn finish(self, spec: &Spec, admitted: &Admitted, binary: &Path) -> anyhow::Result<()> {
         let mut masters = admitted.client.masters.clone();
         if let Some((id, credential)) = &admitted.master {
@@ -111,7 +111,7 @@ impl Joining {
     }
 }
 
-/// Creates the directory of a master that the others have admitted, and returns its address. Can be repeated.
+/// Creates the directory of a master that the cluster has admitted, and returns its address. Can be repeated.
 fn make_master(
     dir: &Path,
     spec: &Spec,
@@ -160,7 +160,8 @@ pub(super) fn remove_leftovers(dir: &Path) {
     }
 }
 
-/// Removes the file by which the directory is recognised last, so that another attempt can go on after a crash.
+/// Removes the `JOINING` directory. Its marker file `CLUSTER` goes last, so that the removal can resume after
+/// a crash.
 fn remove_joining(dir: &Path, joining: &Path) -> std::io::Result<()> {
     if is_begun(dir) {
         for entry in std::fs::read_dir(joining)? {
@@ -172,7 +173,7 @@ fn remove_joining(dir: &Path, joining: &Path) -> std::io::Result<()> {
         std::fs::remove_file(joining.join(CLUSTER))?;
     }
     match std::fs::remove_dir(joining) {
-        // A directory of the user with this name is not empty.
+        // A directory that is not empty by now belongs to the user, and stays.
         Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::DirectoryNotEmpty) => {
             Err(error)
         }

@@ -15,13 +15,13 @@ const MASTER_PORT: u16 = 4600;
 /// The file with which clients find the cluster. It is written last, so the next start completes a directory
 /// without it.
 pub const CLIENT_FILE: &str = "cluster.toml";
-/// The name of that file while the cluster is being created.
+/// The name of `CLIENT_FILE` while the cluster is being created.
 pub(super) const BEGUN: &str = "cluster.toml.tmp";
 /// Exists until the new cluster has got its first settings: the owner of the root directory, and the number
 /// of replicas.
 pub(super) const UNSETTLED: &str = "cluster.new";
 
-/// Refuses a description if a server would refuse the resulting configuration.
+/// Refuses a `Spec` if a server would refuse the resulting configuration.
 pub(super) fn check(spec: &Spec) -> anyhow::Result<()> {
     let masters = (1..=spec.masters).map(|n| SocketAddr::new(spec.bind, n as u16).to_string()).collect();
     let client = without_certificate(format!("{:016x}", 1), masters);
@@ -45,8 +45,8 @@ pub(super) fn make(dir: &Path, spec: &Spec, binary: &Path, net: Option<&Net>) ->
             master_addrs(spec, net)?,
         ),
     };
-    // An unfinished start recognises these files by the content of `BEGUN`. So they must be removed before
-    // that changes.
+    // A resumed start recognises its own configurations by comparing them with `BEGUN`, so remove them before
+    // rewriting that file.
     for config in configs {
         std::fs::remove_file(&config).with_context(|| format!("remove {}", config.display()))?;
     }
@@ -144,7 +144,6 @@ pub(super) fn shared_by(chunkservers: u32) -> String {
     format!("stores_on_disk = {chunkservers}\n")
 }
 
-/// Creates the directory of another chunkserver.
 pub(super) fn make_chunkserver(
     dir: &Path,
     spec: &Spec,
@@ -224,7 +223,6 @@ fn chunkserver_config(spec: &Spec, n: u32, port: u16, masters: &[String], net: O
     )
 }
 
-/// Addresses for the masters.
 fn master_addrs(spec: &Spec, net: Option<&Net>) -> anyhow::Result<Vec<String>> {
     if let Some(net) = net {
         let addr = |n| SocketAddr::new(net.addr(&format!("m{n}")), MASTER_PORT).to_string();

@@ -43,9 +43,9 @@ pub(super) fn adopt(dir: &Path, names: &[String]) -> anyhow::Result<Vec<String>>
     Ok(told)
 }
 
-/// Whether `other` is the directory from which this cluster was moved or copied. If it does not exist, it may
-/// also be a disk with some of the data, which is not mounted. Earlier builds named the directory for all
-/// servers, so a master and a chunkserver must name it.
+/// Whether this cluster was moved or copied from `other`. A missing `other` could also be an unmounted data
+/// disk. Earlier builds wrote the cluster's directory into every configuration, so in that case both a master
+/// and a chunkserver must refer to it.
 fn is_former(other: &Path, elsewhere: &[Elsewhere]) -> bool {
     let is_named_by = |start| elsewhere.iter().any(|e| e.other == other && e.name.starts_with(start));
     other.join(CLIENT_FILE).exists() || !other.exists() && is_named_by("m") && is_named_by("cs")
@@ -56,8 +56,8 @@ fn read(dir: &Path, name: &str) -> anyhow::Result<String> {
     std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))
 }
 
-/// The data directory that a line of a configuration names, and the line that would name the server's own
-/// one.
+/// Parses a configuration line that sets the data directory. Returns a replacement line with the relative
+/// default, and the configured path.
 fn data_in(line: &str) -> Option<(&'static str, PathBuf)> {
     let (new, quoted) = match line.split_once(" = ")? {
         ("dir", value) => ("dir = \"data\"", value),

@@ -27,12 +27,11 @@ static TRIED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
 /// How new servers get their ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ports {
-    /// Any that are free now, and that the system gives to no other program by itself: a server that restarts
-    /// needs its port again.
+    /// Random free ports below the ephemeral range, so that a restarting server finds its port still free.
     Any,
     /// 7000 for the master and 7100 for the chunkserver, so that firewalls can name them.
     Fixed,
-    /// The next free ones from 7000 for masters, and from 7100 for chunkservers.
+    /// The next free ports from 7000 for masters, and from 7100 for chunkservers.
     Next,
 }
 
@@ -64,7 +63,8 @@ impl Ports {
         held.iter().map(|port| Ok(port.local_addr()?.to_string())).collect()
     }
 
-    /// The port of a new chunkserver; 0 if it takes any. `used` are those of chunkservers that may not run now.
+    /// The port of a new chunkserver, or 0 to let the system choose. `used` lists the ports of existing
+    /// chunkservers, which may be stopped.
     pub(super) fn of_chunkserver(self, bind: IpAddr, used: &[u16]) -> anyhow::Result<u16> {
         match self {
             Ports::Any => Ok(0),
@@ -72,7 +72,7 @@ impl Ports {
         }
     }
 
-    /// The address at which a new server has its metrics. `dir` contains the configurations of the others.
+    /// The address for a new server's metrics. Avoids the ports of the other servers in `dir`.
     pub(super) fn of_http(
         self,
         bind: IpAddr,
@@ -83,7 +83,7 @@ impl Ports {
             return Ok(SocketAddr::new(net.addr(name), HTTP.start));
         }
         let used = http_of_existing(dir);
-        // A host has several such servers, also where its other ports are fixed.
+        // Every server on a host needs its own metrics port, even with `Ports::Fixed`.
         let ports = if self == Ports::Fixed { Ports::Next } else { self };
         Ok(ports.free(bind, HTTP, &used)?.local_addr()?)
     }
@@ -115,11 +115,11 @@ impl Ports {
     }
 }
 
-/// Random ports, from below those that the system chooses for connections.
+/// Random ports below the system's ephemeral range.
 fn any() -> Vec<u16> {
     let range = std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap_or_default();
     let first = range.split_whitespace().next().and_then(|first| first.parse().ok());
-    // Where the system may choose nearly all ports, none is safe from it.
+    // If the ephemeral range covers nearly all ports, it cannot be avoided.
     let end = first.filter(|end| *end > 2 * ANY_FROM).unwrap_or(u16::MAX);
     (0..1000).map(|_| rand::random_range(ANY_FROM..end)).collect()
 }

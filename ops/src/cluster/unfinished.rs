@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 /// Files that are always empty.
 const EMPTY: [&str; 3] = [UNSETTLED, "up.ready", "up.starting"];
 
-/// What an interrupted first start has left. None of its servers has run.
+/// The files left by an interrupted first start. No server has run yet.
 #[derive(Debug, Default)]
 pub(super) struct Unfinished {
-    /// The file with which clients would have found the cluster.
+    /// The content of the unfinished `cluster.toml`.
     pub client: Option<ClientFile>,
     /// The configurations that were written.
     pub configs: Vec<PathBuf>,
@@ -32,7 +32,7 @@ pub fn check_directory(dir: &Path) -> anyhow::Result<()> {
     }
 }
 
-/// Checks a directory in which the servers of a host are to be created that joins an existing cluster.
+/// Checks that a host can use `dir` to join an existing cluster.
 ///
 /// # Errors
 /// There are files that would be in the way.
@@ -136,7 +136,7 @@ fn of_others(dir: &Path, found: &Path, is_begun: bool) -> String {
     let (found, lost) = (found.display(), dir.join(CLIENT_FILE));
     let credential = first.dir.join(credential::CREDENTIAL);
     let remedy = if credential.exists() {
-        // The masters' own files can do all that an administrator's can, but no program renews a copy.
+        // A master's credential has all rights of an administrator, but nothing renews a copy of it.
         let (credential, word) = (credential.display(), crate::shell::word(&credential));
         format!(
             "copy {credential} to that file. When the cluster runs, replace the copy, or you lose your access with the next \

@@ -1,6 +1,7 @@
-//! The life of an uneven cluster in a few minutes. Its disks are filled to the brim, and half of the files are deleted. Then disks
-//! are added and replaced, and a server is drained, while a client overwrites files. Servers are killed during compaction and
-//! moves. In the end all data is right, health is well, and nothing moves.
+//! Ages a cluster with uneven disks in a few minutes. The disks are filled completely, and half of the files
+//! are deleted. Then disks are added and replaced, and a server is drained, while a client overwrites files.
+//! Servers are killed during compaction and moves. In the end all data must be intact, the cluster healthy,
+//! and no chunk moving.
 
 use super::load::noise;
 use super::outcome::Outcome;
@@ -24,14 +25,14 @@ const CAPACITIES: [u64; 4] = [256 * MIB, 288 * MIB, 320 * MIB, 768 * MIB];
 const LENGTHS: std::ops::Range<usize> = 100_000..900_000;
 /// Time limit for each phase.
 const WITHIN: Duration = Duration::from_secs(180);
-/// The cluster is at rest if no chunk changes its stores for this long. The planner forgets its moves sooner.
+/// The cluster is stable if no chunk moves for this long, which is longer than the planner remembers its
+/// moves.
 const REST: Duration = Duration::from_secs(8);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// The acknowledged content of each file.
 type Files = BTreeMap<String, Vec<u8>>;
 
-/// Runs all repeats.
 pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Result<()> {
     for round in 0..setup.repeats {
         let seed = number("SEED", rand::random)?;
@@ -107,7 +108,7 @@ async fn fill(client: &Client, rng: &mut StdRng) -> anyhow::Result<Files> {
         match put.await {
             Ok(_) => _ = files.insert(path, data),
             Err(Error::Refused(r)) if matches!(r.code, Code::DiskFull | Code::NoServers) => return Ok(files),
-            // A disk became full between a write and its answer. The file has got no name.
+            // A disk filled up between a write and its reply. The file was not published.
             Err(Error::Unknown { last, .. }) if last.contains(Code::DiskFull.text()) => return Ok(files),
             Err(error) => return Err(error).context("a full cluster answers with another error"),
         }
@@ -142,7 +143,7 @@ async fn overwrite(
     Ok((writes, longest))
 }
 
-/// What happens to the cluster.
+/// Applies the drill's faults and hardware changes to the cluster.
 struct Life<'a> {
     cluster: Cluster,
     client: &'a Client,
@@ -150,10 +151,10 @@ struct Life<'a> {
 }
 
 impl Life<'_> {
-    /// `full` is the smallest store when it was full.
+    /// Runs all phases. `full` is the state of the smallest store when it was full.
     async fn grow_old(&mut self, full: &StoreInfo) -> anyhow::Result<()> {
         let client = self.client;
-        // The holes are missing from the capacity until they are joined, which begins within two seconds.
+        // Holes do not count as capacity until compaction merges them, which begins within two seconds.
         tokio::time::sleep(Duration::from_millis(self.rng.random_range(500..2500))).await;
         self.crash("cs1").await?;
         let is_compacted = async || Ok(client.stores().await?[0].capacity > full.capacity / 10 * 9);
@@ -220,7 +221,7 @@ async fn configs(client: &Client, files: &Files) -> anyhow::Result<Vec<ChunkConf
     Ok(all)
 }
 
-/// Waits until no chunk changes any more. Then each must have its replicas on three servers, and health must be well.
+/// Waits until no chunk changes any more. Then each must have its replicas on three servers, and the health report must be clean.
 async fn come_to_rest(client: &Client, files: &Files) -> anyhow::Result<()> {
     let rests = async || {
         super::wait_until_repaired(client).await?;

@@ -9,7 +9,7 @@ use crate::cluster::{Cluster, Spec};
 use anyhow::{Context, bail};
 use std::time::{Duration, Instant};
 
-/// The chunkserver, and how long it is down: longer than its chunks wait for it.
+/// The chunkserver that is killed. It stays down long enough to be removed from its chunks.
 const VICTIM: &str = "cs2";
 const AWAY: Duration = Duration::from_secs(60);
 /// Number of files before the fault, and number of writes to each.
@@ -73,7 +73,7 @@ async fn one(cluster: &mut Cluster, round: u64, outcome: &mut Outcome) -> anyhow
     cluster.start(VICTIM)?;
     wait_until_repaired(&cluster.wait_until_healthy().await?).await?;
     outcome.repair_times.push(back.elapsed());
-    // The chunkserver reports it with a heartbeat.
+    // The chunkserver logs the copied bytes only at its next heartbeat.
     let deadline = Instant::now() + Duration::from_secs(10);
     while copied(cluster, log)? < missed {
         if Instant::now() > deadline {

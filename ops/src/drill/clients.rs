@@ -42,12 +42,10 @@ fn record(client: u64, n: u64) -> String {
     format!("{head:.<width$}\n", width = RECORD_BYTES - 1)
 }
 
-/// The content of a file.
 fn content(seed: u64) -> Vec<u8> {
     (0..BLOCKS).flat_map(|i| block(seed * BLOCKS + i)).collect()
 }
 
-/// Runs all repeats.
 pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Result<()> {
     let (mut cluster, client) = setup.start(&setup.home.join("cluster"), &Spec::small(3, 6)).await?;
     client.mkdir(b"/clients", true, 0o755).await?;
@@ -127,7 +125,8 @@ impl Clients<'_> {
         };
         let first = self.started + 1;
         for me in first..first + APPENDERS {
-            // One for each client: it may read its own only when the next one is written already.
+            // Each client needs its own input file, since it may still be reading when the next client's
+            // input is written.
             let (input, output) = (self.home.join(format!("in-{me}")), self.output_path(me));
             std::fs::write(&input, (0..RECORDS).map(|n| record(me, n)).collect::<String>())?;
             let (from, to) = (File::open(&input)?.into(), File::create(&output)?.into());

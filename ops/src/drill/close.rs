@@ -51,7 +51,7 @@ async fn one(home: &Path, setup: Setup<'_>, round: u32, outcome: &mut Outcome) -
     let admin = |words: &[&str]| {
         let mut command = Command::new(setup.binary);
         command.arg("--cluster").arg(cluster.dir()).arg("admin").args(words);
-        // The links to credential files of this user are none of the drill's business.
+        // Keep the command away from the user's own links to credential files.
         command.env("XDG_CONFIG_HOME", home.join("config"));
         command
     };

@@ -17,7 +17,7 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use std::time::{Duration, Instant};
 
-/// What happens to the cluster.
+/// The fault that an erasure coding drill injects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CodedFault {
     ServerKill,

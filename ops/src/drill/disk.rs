@@ -15,14 +15,11 @@ const RELEASED_WITHIN: Duration = Duration::from_secs(15);
 /// Time limit until the kernel has detached an unmounted image from its loop device.
 const DETACHED_WITHIN: Duration = Duration::from_secs(2);
 
-/// The type of the file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FileSystem {
-    /// ext4.
     Ext4,
-    /// XFS.
     Xfs,
-    /// btrfs. `pull` does not support it.
+    /// Not supported by `LoopDisk::pull`.
     Btrfs,
 }
 
@@ -38,7 +35,7 @@ impl FileSystem {
     fn options(self) -> &'static str {
         match self {
             FileSystem::Ext4 | FileSystem::Xfs => "loop",
-            // Without `ssd`, each sync waits 4 ms for others.
+            // Without `ssd`, btrfs delays each sync by 4 ms to batch it with other syncs.
             FileSystem::Btrfs => "loop,ssd",
         }
     }
@@ -123,7 +120,7 @@ impl LoopDisk {
         Ok(disk)
     }
 
-    /// The directory where it is mounted.
+    /// The mount point.
     pub fn path(&self) -> &Path {
         &self.mount
     }

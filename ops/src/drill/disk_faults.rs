@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 pub(super) const DISK_BYTES: u64 = 8 << 30;
 /// Size of a master's disk in bytes.
 pub(super) const MASTER_DISK_BYTES: u64 = 1 << 30;
-/// The chunkserver with the disk.
+/// The chunkserver whose disk fails.
 pub(super) const VICTIM: &str = "cs1";
 
 /// How long the disk hangs: writes neither finish nor fail.
@@ -46,8 +46,8 @@ pub(super) async fn hang(cluster: &Cluster, disk: &LoopDisk, client: &Client) ->
     Ok(())
 }
 
-/// Another master must become the leader, long before an election would begin, and stay it while the disk
-/// hangs.
+/// Freezes the leader's disk. Another master must take over long before the election timeout, and lead while
+/// the disk hangs.
 pub(super) async fn hang_leader(disk: &LoopDisk, client: &Client) -> anyhow::Result<String> {
     let before = client.status().await?.leader;
     let (_frozen, began) = (disk.freeze()?, Instant::now());
@@ -74,7 +74,7 @@ pub(super) async fn slow(
     let _throttled = disk.throttle(pid, SLOW_WRITES_PER_S)?;
     tokio::time::sleep(SLOW_UNNOTICED).await;
     load.mark();
-    // After a minute of this, administrators are told.
+    // The masters must suspect the store, since a minute of suspicion raises a warning for administrators.
     let (store, began, mut is_suspected) = (store_of(cluster, VICTIM)?, Instant::now(), false);
     while began.elapsed() < HANGS {
         is_suspected |= client.stores().await?.iter().any(|s| s.store == store && s.doubted);

@@ -10,7 +10,6 @@ use anyhow::{Context, bail};
 use client::Client;
 use std::time::{Duration, Instant};
 
-/// The kinds of faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DrillKind {
     Leader,
@@ -55,12 +54,12 @@ pub(super) enum DrillKind {
 
 /// How long a process is paused, or a host disconnected.
 const AWAY: Duration = Duration::from_secs(6);
-/// A slow process is paused for the first time and runs for the second, in turn.
+/// A slow process alternates between being stopped for `SLOW_STOPPED` and running for `SLOW_RUNS`.
 const SLOW_STOPPED: Duration = Duration::from_millis(180);
 const SLOW_RUNS: Duration = Duration::from_millis(20);
 /// Time limit until a slow process is noticed.
 pub(super) const SLOW_UNNOTICED: Duration = Duration::from_secs(4);
-/// Time limit until a problem is reported that has no delay.
+/// Time limit for the health report to show or clear a problem that has no grace period.
 const REPORTED_WITHIN: Duration = Duration::from_secs(20);
 /// How long two of three masters are down.
 const NO_QUORUM: Duration = Duration::from_secs(4);
@@ -210,7 +209,7 @@ impl FaultContext<'_> {
         names.iter().try_for_each(|name| self.net().plug(name))
     }
 
-    /// Loses everything that a host sends to certain others for some time.
+    /// Drops all packets from one host to the hosts in `to` for some time.
     async fn block(&self, from: &str, to: &[String]) -> anyhow::Result<()> {
         to.iter().try_for_each(|to| self.net().block(from, to))?;
         tokio::time::sleep(AWAY).await;
@@ -234,7 +233,7 @@ impl FaultContext<'_> {
         Ok((primary.with_context(|| format!("nobody serves {}", config.primary))?, others))
     }
 
-    /// One of these chunkservers, in turn a secondary and the primary.
+    /// A chunkserver that holds the appended file: a secondary in even rounds, the primary in odd ones.
     pub async fn victim(&self) -> anyhow::Result<String> {
         let (primary, others) = self.members().await?;
         match others.into_iter().next() {

@@ -86,7 +86,6 @@ async fn until_done(change: impl AsyncFn() -> client::Result<()>) -> client::Res
     }
 }
 
-/// Runs all repeats.
 pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Result<()> {
     for round in 0..setup.repeats {
         let home = setup.home.join(round.to_string());
@@ -184,7 +183,7 @@ async fn masters_without_room(
     for n in 0..made {
         client.stat(&name(n)).await.with_context(|| format!("name {n} is lost"))?;
     }
-    // Changes that make the state smaller are accepted.
+    // Even without space, the masters accept changes that shrink their state.
     client.unlink(&name(0), true).await.context("delete while masters have no room")?;
     for server in &cluster.chunkservers()? {
         cluster.kill(server)?;

@@ -33,7 +33,7 @@ pub(super) async fn run(
         let used: Vec<u64> = client.stores().await?.iter().filter(|s| s.up).map(|s| s.used).collect();
         let (least, most) =
             (used.iter().min().copied().unwrap_or(0), used.iter().max().copied().unwrap_or(0));
-        // The masters learn of the use with some delay, so remember the extremes.
+        // Usage reaches the masters with a delay, so remember the extremes.
         let known = first.get_or_insert((least, most));
         *known = (least.min(known.0), most.max(known.1));
         if most - least < SPREAD && began.elapsed() > Duration::from_secs(4) {

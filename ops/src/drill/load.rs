@@ -30,7 +30,7 @@ pub struct Puts {
 }
 
 impl Puts {
-    /// Most drills use these.
+    /// The default for drills.
     pub const USUAL: Puts = Puts { blocks: 128, pause: Duration::ZERO };
     /// Files of 1 GiB.
     pub const LONG: Puts = Puts { blocks: 1024, pause: Duration::ZERO };
@@ -38,29 +38,29 @@ impl Puts {
     pub const SLOW: Puts = Puts { blocks: 32, pause: Duration::from_secs(1) };
 }
 
-/// The name of the count of operations on registers.
+/// Label of the counter of register operations in the results.
 pub const LINEARIZABLE: &str = "operations on registers linearizable";
 
-/// The name of the count of failed operations.
+/// Label of the counter of failed operations in the results.
 pub const ERRORS: &str = "operations with an error";
 
 /// Where and how a load runs.
 #[derive(Clone, Debug)]
 pub struct LoadPlan {
-    /// The directory of its files.
+    /// The directory for the load's files.
     pub dir: Vec<u8>,
     /// The number of this repeat.
     pub round: u32,
-    /// Its large files.
+    /// Size and rate of the large files.
     pub puts: Puts,
-    /// The pause of each other client between two operations.
+    /// Pause between two operations, for all clients except the writer of large files.
     pub pace: Duration,
     /// Whether every error fails the drill. Not so if all servers are killed, because then none can answer.
     pub is_strict: bool,
 }
 
 impl LoadPlan {
-    /// As fast as it can, on a cluster that belongs to the drill.
+    /// An unthrottled load, for a cluster that belongs to the drill.
     pub fn of_round(round: u32, puts: Puts) -> LoadPlan {
         LoadPlan {
             dir: format!("/drill-{round}").into_bytes(),
@@ -107,8 +107,7 @@ impl OpStats {
 
 /// Result of a load.
 pub struct Report {
-    /// Operations during the fault, in percent of those in the same time before it, by kind. Empty if the load was not
-    /// told when the fault ended.
+    /// Operations during the fault, in percent of those in the same time before it, by kind. Empty if `mark_end_of_fault` was not called.
     pub during_fault: BTreeMap<&'static str, f64>,
     /// Operations before and after the fault, by kind.
     pub sides: BTreeMap<&'static str, [OpStats; 2]>,
@@ -125,7 +124,8 @@ struct LoadState {
     began: Instant,
     marked: OnceLock<Instant>,
     fault_ended: OnceLock<Instant>,
-    /// When all clients had begun, and by kind the operations that have ended since: before the fault and during it.
+    /// When the last client started. From then on, `compared` counts operations by kind, before and during
+    /// the fault.
     complete: OnceLock<Instant>,
     compared: Mutex<BTreeMap<&'static str, [u32; 2]>>,
     acked: Mutex<Vec<AckedOp>>,
@@ -240,7 +240,6 @@ pub async fn put_blocks(client: &Client, path: &[u8], n: u64, blocks: u64) -> cl
 }
 
 impl Load {
-    /// Starts the load.
     pub async fn start(config: Config, plan: LoadPlan) -> anyhow::Result<Load> {
         let state = Arc::new(LoadState {
             stop: AtomicBool::new(false),
@@ -285,12 +284,11 @@ impl Load {
         self.state.marked.get_or_init(Instant::now);
     }
 
-    /// Marks the time when the fault is over. What is done between the two is compared with what was done before.
+    /// Marks the end of the fault. The throughput during the fault is compared with that before it.
     pub fn mark_end_of_fault(&self) {
         self.state.fault_ended.get_or_init(Instant::now);
     }
 
-    /// Number of this repeat.
     pub fn round(&self) -> u32 {
         self.state.plan.round
     }

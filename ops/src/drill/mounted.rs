@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// The behaviour of a program: it writes blocks one after another and then starts again at the beginning. It
+/// A test program's workload: it writes blocks one after another and then starts again at the beginning. It
 /// calls `fdatasync` after every `sync_every` blocks, and with `closes` it also closes and opens the file
 /// then.
 struct WritePattern {
@@ -104,7 +104,7 @@ impl DrillMount {
         &self.point
     }
 
-    /// The process that answers the kernel.
+    /// The worker process, which serves the kernel's FUSE requests.
     pub(super) fn pid(&self) -> u32 {
         crate::cluster::child_of(self.process.id()).unwrap_or(self.process.id())
     }
@@ -136,7 +136,7 @@ impl Drop for DrillMount {
 /// Progress of a program, for the reader of its file.
 #[derive(Default)]
 struct Progress {
-    /// Number of blocks that it has begun to write.
+    /// Number of blocks that the writer has begun to write.
     begun: AtomicU64,
     /// Number of blocks that are durable.
     synced: AtomicU64,

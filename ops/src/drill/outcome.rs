@@ -42,12 +42,12 @@ impl Gaps {
 pub struct Outcome {
     pub(super) drill: &'static Drill,
     pub(super) repeats: u32,
-    /// The cluster in a few words.
+    /// A short description of the cluster.
     pub(super) cluster: String,
-    /// Why it has failed.
+    /// Why the drill has failed.
     pub(super) failure: Option<String>,
     pub(super) timeline: Timeline,
-    /// What the masters have recorded meanwhile.
+    /// The entries of the masters' event log during the drill.
     pub(super) events: Vec<Event>,
     pub(super) gaps: BTreeMap<&'static str, Gaps>,
     /// Time from the start of all servers until all stores had a lease.
@@ -55,7 +55,7 @@ pub struct Outcome {
     /// Time from the fault until every chunk had all its replicas again.
     pub(super) repair_times: Vec<Duration>,
     facts: BTreeMap<&'static str, u64>,
-    /// Other results.
+    /// Further results as free text.
     pub(super) notes: Vec<String>,
 }
 
@@ -96,17 +96,16 @@ impl Outcome {
         }
     }
 
-    /// Adds how much was done during the fault of one repeat, in percent of the same time before it.
+    /// Adds one repeat's throughput during the fault, in percent of the throughput before it.
     pub(super) fn add_load_during_fault(&mut self, kind: &'static str, percent: f64) {
         self.gaps.entry(kind).or_default().during_fault.push(percent);
     }
 
-    /// Increases a counter.
     pub(super) fn count(&mut self, what: &'static str, more: u64) {
         *self.facts.entry(what).or_default() += more;
     }
 
-    /// Ends the record of the drill.
+    /// Stops recording the timeline, and stores the drill's verdict.
     pub(super) fn finish(self, done: anyhow::Result<()>) -> Outcome {
         let failure = done.err().map(|error| format!("{error:#}"));
         Outcome { failure, timeline: timeline::end(), ..self }
@@ -117,7 +116,7 @@ impl Outcome {
         self.failure.as_deref()
     }
 
-    /// Why it has passed or failed.
+    /// Why the drill has passed or failed.
     pub(super) fn reason(&self) -> String {
         if let Some(why) = &self.failure {
             return why.clone();
@@ -136,7 +135,7 @@ impl Outcome {
         format!("all acknowledged data is there once and unchanged{errors}; {pauses}")
     }
 
-    /// What was counted.
+    /// One line of text for each counter.
     pub(super) fn checks(&self) -> Vec<String> {
         let words = |what| {
             if what == LINEARIZABLE {
@@ -222,7 +221,7 @@ impl Outcome {
     }
 }
 
-/// A time in seconds.
+/// Formats a duration in seconds.
 pub(super) fn seconds(time: Duration) -> String {
     format!("{:.1} s", time.as_secs_f64())
 }

@@ -9,23 +9,22 @@ use master::html::{self, facts};
 use maud::{Markup, html};
 use std::time::Duration;
 
-/// Most points of a line.
+/// Maximum number of points in a line of the chart.
 const POINTS_MAX: usize = 300;
-/// A line with fewer operations in a point than this would mostly show chance.
+/// Minimum number of operations per point of the chart. Fewer would mostly show noise.
 const IN_A_POINT_MIN: usize = 40;
-/// Most rows in the list of what happened.
+/// Maximum number of rows in the table below the timeline.
 const ROWS_MAX: usize = 500;
 
-/// Something that has happened, for the chart and the list.
+/// An entry of the timeline: a fault, step, repair, pause or event.
 struct Row {
     from: Duration,
     to: Duration,
-    /// As in `Mark::kind`; or `event` for what the chart leaves out.
+    /// A value of `Mark::kind`, or `event` for a row that the chart omits.
     kind: &'static str,
     text: String,
 }
 
-/// The page.
 pub fn report(outcomes: &[Outcome]) -> String {
     let title = match outcomes {
         [only] => format!("Cairn drill: {}", only.drill.name),
@@ -105,7 +104,7 @@ fn rows(outcome: &Outcome) -> Vec<Row> {
     });
     let events = outcome.events.iter().filter_map(|Event { wall_ns, note, .. }| {
         let at = Duration::from_nanos(wall_ns.checked_sub(timeline.began_ns())?.try_into().ok()?);
-        // Of failures that others cause, only the events tell.
+        // If the drill injects no faults itself, only the masters' events show failures and repairs.
         let kind = match note.kind {
             _ if !timeline.marks().is_empty() || note.code == "QUOTA_LOW" => "event",
             EventKind::Began(_) => "failure",
@@ -132,7 +131,7 @@ fn chart(outcome: &Outcome, rows: &[Row]) -> Chart {
         let rate = |slots: &[u32]| {
             Some(f64::from(slots.iter().sum::<u32>()) / (SLOT * slots.len() as u32).as_secs_f64())
         };
-        // Each value stands at the end of its period.
+        // Each value is plotted at the end of its period.
         let values = [None]
             .into_iter()
             .chain(counts.chunks_exact(in_a_point).map(rate))
@@ -148,7 +147,7 @@ fn chart(outcome: &Outcome, rows: &[Row]) -> Chart {
     };
     Chart {
         title: "Operations/s".into(),
-        // A kind with less than one operation in a point would look like a long pause.
+        // Omit kinds with less than one operation per point, which would look like a long pause.
         lines: counts
             .iter()
             .filter(|(_, counts)| counts.iter().sum::<u32>() as usize * in_a_point >= counts.len())

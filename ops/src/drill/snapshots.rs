@@ -24,7 +24,7 @@ const FILE_BYTES: usize = 300;
 const WORKERS: u64 = 32;
 /// Number of files that are overwritten while snapshots of them are taken.
 const REWRITTEN: u64 = 40;
-/// Number of these snapshots.
+/// Number of consecutive snapshots taken of the files that are being overwritten.
 const IN_A_ROW: u64 = 20;
 /// Time limit until deleted data has left the disks.
 const GONE_WITHIN: Duration = Duration::from_secs(120);

@@ -102,7 +102,7 @@ async fn kill_primary(cluster: &mut Cluster, client: &Client) -> anyhow::Result<
     cluster.start(&name)
 }
 
-/// Reads the whole file, and checks that each record exists once, at the offset that its client was told.
+/// Reads the whole file, and checks that each record exists once, at the offset that was acknowledged.
 /// Returns the number of records.
 async fn verify(client: &Client, told: &[ClientResult]) -> anyhow::Result<u64> {
     let file = client.open(LOG).await?;

@@ -19,7 +19,7 @@ const WATCH: Drill =
 /// With these pauses, the load stores 1.5 GB and 20,000 files in an hour.
 const PACE: Duration = Duration::from_millis(200);
 const PUTS: Puts = Puts { blocks: 1, pause: Duration::from_secs(4) };
-/// How often it looks for pauses, and asks for events.
+/// Polling intervals for stalled operations and for the masters' events.
 const PAUSES_EVERY: Duration = Duration::from_millis(100);
 const EVENTS_EVERY: Duration = Duration::from_secs(1);
 
@@ -28,13 +28,12 @@ const RETURNS_WITHIN: Duration = Duration::from_secs(600);
 
 /// Where and for how long to watch.
 pub struct Watch<'a> {
-    /// The cluster.
     pub config: Config,
-    /// The directory in which the load gets its own.
+    /// The directory in which the load creates its working directory.
     pub below: &'a [u8],
-    /// A signal ends it earlier.
+    /// How long the load runs, unless a signal ends it earlier.
     pub time: Duration,
-    /// Is called with the kind and the text of each line for the operator.
+    /// Callback for each progress line, with its kind and text.
     pub tell: &'a dyn Fn(&str, &str),
 }
 
@@ -92,7 +91,7 @@ impl Watch<'_> {
                 "load",
                 &format!("ends {why}; verifying all that was acknowledged, unless Ctrl-C follows"),
             );
-            // A terminal that closes causes several other signals.
+            // Only Ctrl-C aborts the verification, since a closing terminal sends several other signals.
             tokio::select! {
                 verified = self.verify(&client, load, &plan, &mut outcome) => verified,
                 _ = tokio::signal::ctrl_c() => Err(anyhow!("not verified, because of Ctrl-C")),
@@ -145,7 +144,8 @@ impl Watch<'_> {
         }
     }
 
-    /// Without an answer, the next call gets the same events. The verdict does not depend on them.
+    /// Fetches and reports new events. Errors are ignored: the next call retries, and the verdict does not
+    /// depend on events.
     async fn tell_of_events(&self, client: &Client, query: &mut EventQuery, all: &mut Vec<Event>) {
         let Ok(page) = client.events(*query).await else { return };
         *query = EventQuery { after: page.until, ..EventQuery::default() };
@@ -188,7 +188,7 @@ impl Watch<'_> {
     }
 }
 
-/// Only what lies in a directory without a trash is deleted at once.
+/// Removes `files` before `home`, because only entries inside `home` bypass the trash.
 async fn remove(client: &Client, files: &[u8], home: &[u8]) -> client::Result<()> {
     let first = client.unlink(files, true).await;
     client.unlink(home, true).await.and(first)

@@ -1,4 +1,4 @@
-//! A model of the kernel of a machine: what it keeps of a mount's answers, and when it holds which lock.
+//! A model of a machine's kernel: its dentry and attribute caches, and its directory locks.
 
 use super::World;
 use client_core::names::NameIn;
@@ -11,9 +11,9 @@ use std::collections::{BTreeMap, VecDeque};
 #[derive(Clone, Copy, Debug)]
 pub struct Dentry {
     pub inode: Option<FileId>,
-    /// It is used without a request until then.
+    /// The kernel uses the entry without revalidation until this time.
     pub until: Time,
-    /// Tells it from a later one with the same name.
+    /// Distinguishes this entry from a later one with the same name.
     pub id: u64,
 }
 
@@ -21,7 +21,7 @@ pub struct Dentry {
 pub struct Inode {
     pub attr: Option<Attr>,
     pub until: Time,
-    /// When the attributes were last dropped. Answers to earlier requests are ignored.
+    /// Sequence number of the last invalidation. Replies to earlier requests are ignored.
     pub dropped: u64,
 }
 
@@ -86,7 +86,7 @@ impl Kernel {
         }
     }
 
-    /// Stores attributes that were requested at this point, unless they were dropped since.
+    /// Caches attributes, unless they were invalidated after the sequence number `requested`.
     pub fn learn(&self, attr: &Attr, until: Time, requested: u64) {
         let mut inodes = self.inodes.borrow_mut();
         let inode = inodes.entry(attr.file).or_default();
@@ -95,7 +95,7 @@ impl Kernel {
         }
     }
 
-    /// Drops attributes. Returns whether the kernel knows the inode.
+    /// Invalidates attributes. Returns whether the kernel knows the inode.
     pub fn drop_attr(&self, world: &World, inode: FileId) -> bool {
         let mut inodes = self.inodes.borrow_mut();
         let Some(known) = inodes.get_mut(&inode) else { return false };

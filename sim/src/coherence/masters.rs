@@ -1,5 +1,5 @@
-//! The leading master: the real state machine and leases, and around them what a master's server does. Only the leader
-//! and its log are simulated, with the times after which Raft allows another one.
+//! The leading master: the real state machine and cache leases, inside a model of the server. Of Raft, only
+//! the leader's log and the election timeouts are simulated.
 
 use super::World;
 use crate::write_behind::scheduler::TaskId;
@@ -22,7 +22,7 @@ const PROPOSAL_LIMIT: Span = Span::from_ms(1000);
 /// Followers elect nobody for this long, even with a clock that is too fast.
 const NO_VOTES: Span = Span::from_ms(ELECTION_MS_MAX * 100 / (100 + DRIFT_PERCENT));
 
-/// What the log has answered, and the position of the change.
+/// The reply to an applied log entry, and the entry's position.
 type Answer = Rc<RefCell<Option<(MasterReply, usize)>>>;
 
 struct Entry {
@@ -38,11 +38,11 @@ pub struct Masters {
     pub caches: CacheLeases,
     bounds: CacheBounds,
     term: u64,
-    /// Since when the leader reaches no majority.
+    /// When the leader lost its quorum.
     lost: Option<Time>,
     is_dead: bool,
     log: VecDeque<Entry>,
-    /// Polls that wait for drops, and changes that wait for mounts.
+    /// Long polls that wait for invalidations. The tasks in `changes` wait for mounts to acknowledge them.
     polls: Vec<TaskId>,
     changes: Vec<TaskId>,
 }
@@ -82,7 +82,7 @@ pub struct Changed {
     pub read_ns: u64,
 }
 
-/// The answer to a lookup: the inode if there is one, and when that was read.
+/// The reply to a lookup: the inode if it exists, and the masters' time of the read.
 pub struct Looked {
     pub known: Option<Known>,
     pub read_ns: u64,
@@ -102,7 +102,7 @@ impl World {
 
     // --- answers ---------------------------------------------------------------------------------
 
-    /// Answers a lookup, when no other client can change the directory without the masters.
+    /// Answers a lookup, after waiting for any conflicting delegation to be returned.
     pub async fn look(self: Rc<Self>, lease: Option<CacheLease>, path: Vec<u8>) -> Option<Looked> {
         let request = MasterRequest::Lookup { path: path.clone() };
         while self.masters.borrow().state.delegation_conflict(Asker::Other, &request).is_some() {
@@ -158,7 +158,7 @@ impl World {
 
     // --- changes ---------------------------------------------------------------------------------
 
-    /// Carries out a change, when nobody has in the cache any more what it concerns.
+    /// Applies a change, once all mounts have invalidated the cache entries that it touches.
     pub async fn change(
         self: Rc<Self>,
         by: Option<Author>,
@@ -228,8 +228,8 @@ impl World {
         Some(Changed { reply, seen, read_ns: masters.state.clock_ns() })
     }
 
-    /// Nobody waits much longer than a lease. If nothing fails, the only reason for that is a mount whose kernel needs a
-    /// lock that a program holds.
+    /// Checks that no change waits much longer than a lease. Without faults, only an invalidation that is
+    /// blocked on a directory lock may delay a change.
     fn check_wait(&self, waited: Span, began: Time, was_healthy: bool) {
         assert!(!was_healthy || waited < Span::from_ms(900), "a change waits for {waited}");
         let is_excused = !self.plan.is_calm || self.blocked.get() > began;
@@ -296,7 +296,7 @@ impl World {
 
     // --- faults ----------------------------------------------------------------------------------
 
-    /// Another leader begins. It has some of the entries that the last one had not applied.
+    /// Elects a new leader, whose log has a random prefix of the old leader's unapplied entries.
     async fn elect(&self) {
         let kept = self.tasks.random(0..self.masters.borrow().log.len() as u64 + 1);
         (0..kept).for_each(|_| self.apply_next());
@@ -326,7 +326,7 @@ impl World {
         self.elect().await;
     }
 
-    /// The leader reaches no majority for a while, but nobody else is elected.
+    /// The leader loses its quorum for a while, without an election.
     pub async fn lose_majority(&self) {
         self.masters.borrow_mut().lost = Some(self.tasks.now());
         self.note(|| "no majority".into());

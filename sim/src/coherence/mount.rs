@@ -1,4 +1,5 @@
-//! A mount: the real cache, and around it what its process does. It answers the kernel, and has it drop names.
+//! A simulated mount process around the real name cache. It serves the kernel's requests and invalidates the
+//! kernel's entries.
 
 use super::World;
 use super::kernel::Kernel;
@@ -18,19 +19,19 @@ use std::rc::Rc;
 
 /// A request that has no answer after this time is sent again.
 const ATTEMPT: Span = Span::from_ms(1200);
-/// The same for messages about the cache.
+/// Timeout for one attempt of a cache lease request.
 const POLL_ATTEMPT: Span = Span::from_ms(250);
 /// A change is given up after this time.
 const CHANGE_LIMIT: Span = Span::from_ms(3000);
-/// If an answer has not reached the kernel after this time, the mount has it drop what the answer contains.
+/// If a reply takes longer than this to reach the kernel, the mount invalidates the reply's entries.
 const LATE: Span = Span::from_ms(25);
-/// The clocks of machines begin here.
+/// The initial value of each machine's clock.
 const BOOT_NS: u64 = 60_000_000_000;
 
 pub struct Mount {
     pub world: Rc<World>,
     pub process: Process,
-    /// How fast the clock of its machine runs, in thousandths.
+    /// Speed of this machine's clock, in thousandths of real time.
     rate: u64,
     names: RefCell<Names>,
     pub kernel: Kernel,
@@ -39,13 +40,13 @@ pub struct Mount {
     changes: RefCell<Vec<(RequestId, Option<Time>)>>,
 }
 
-/// What the kernel does after a change.
+/// How the kernel updates its dentry cache after a change.
 #[derive(Clone, Debug)]
 pub enum Then {
     Nothing,
-    /// It adds the new name.
+    /// The kernel adds the new name.
     Adds(NameIn),
-    /// It moves a name, with the time for which it may use it.
+    /// The kernel renames an entry, which keeps its expiry time.
     Moves(NameIn, NameIn),
 }
 
@@ -53,12 +54,12 @@ impl Mount {
     pub fn new(world: &Rc<World>, number: u64) -> Mount {
         let id = ClientId(number.into());
         let mut requests = RequestCounter::new(id);
-        // The masters do not know a client whose first request was given up.
+        // Register the client now: the masters would not know it if its first request were abandoned.
         world.apply_first(&mut requests, Mutation::KeepOrphans { files: vec![] });
         Mount {
             world: world.clone(),
             process: number,
-            // The clocks of masters are right, and others differ by 5 % at most.
+            // The masters' clocks are exact, and those of mounts drift by at most 5 %.
             rate: world.tasks.random(953..1050),
             names: RefCell::new(Names::new(ClientId(u128::MAX - u128::from(number)))),
             kernel: Kernel::default(),
@@ -72,12 +73,12 @@ impl Mount {
         Time(BOOT_NS + self.world.tasks.now().0 / 1000 * self.rate)
     }
 
-    /// When its clock shows this time.
+    /// Converts a time of this machine's clock to simulation time.
     fn real(&self, time: Time) -> Time {
         Time(time.0.saturating_sub(BOOT_NS) / self.rate * 1000)
     }
 
-    /// Has the process of the mount do something, unless it stands still.
+    /// Runs `work` in the mount's process, so that it stalls while that process is paused.
     async fn serve<T: 'static>(&self, work: impl Future<Output = T> + 'static) -> T {
         let done = Rc::new(RefCell::new(None));
         let (world, asks, result) = (self.world.clone(), self.world.tasks.current(), done.clone());
@@ -94,14 +95,14 @@ impl Mount {
         }
     }
 
-    /// A thread waits for a processor.
+    /// Occasionally simulates a scheduling delay.
     pub async fn pause(&self) {
         if !self.world.plan.is_calm && self.world.tasks.chance(0.05) {
             self.world.tasks.sleep(Span(self.world.tasks.random(0..20_000_000))).await;
         }
     }
 
-    /// The kernel gets an answer. Returns for how long it may use that, if it gets the answer soon.
+    /// Delivers a reply to the kernel. Returns the cache timeouts, which are zero if the delivery was late.
     async fn deliver(&self, place: Option<&NameIn>, known: Option<&Known>) -> KernelTimes {
         self.pause().await;
         let now = self.now();
@@ -114,7 +115,7 @@ impl Mount {
 
     // --- requests of the kernel ------------------------------------------------------------------
 
-    /// What the mount has in its cache.
+    /// Looks up a name in the mount's cache. `None` is a miss, and `Some(None)` a negative entry.
     fn cached(&self, (directory, name): &NameIn) -> Option<Option<Known>> {
         let (names, now) = (&mut *self.names.borrow_mut(), self.now());
         match names.look_up(now, *directory, name) {
@@ -147,7 +148,7 @@ impl Mount {
         self.serve(listed).await.map(|(entries, _)| entries)
     }
 
-    /// Asks the masters.
+    /// Looks up a name or inode at the masters, retrying until they reply.
     async fn ask(&self, (directory, name): (FileId, Option<&[u8]>)) -> Option<Known> {
         let path = name.map_or_else(|| inode_path(directory), |name| entry_path(directory, name));
         loop {
@@ -179,7 +180,7 @@ impl Mount {
         .await
     }
 
-    /// Carries out a change of these names and inodes. Without an answer, nobody knows whether it takes effect.
+    /// Sends a change of these names and inodes to the masters. Returns `None` if its outcome is unknown.
     pub async fn change(
         self: &Rc<Self>,
         mutation: Mutation,
@@ -214,7 +215,7 @@ impl Mount {
             let reply = reply?;
             let is_refused = matches!(reply, MasterReply::Refused { .. });
             match then {
-                // The answer of the log entry can be outdated.
+                // The attributes in the reply may be stale by now, so use the cached ones.
                 Then::Adds(place) if !is_refused => match mount.cached(&place).flatten() {
                     Some(known) if Some(known.attr.file) == inode_of(&reply) => {
                         let times = mount.deliver(Some(&place), Some(&known)).await;
@@ -242,7 +243,7 @@ impl Mount {
         answer
     }
 
-    /// The positions of changes on this machine that were under way after this time.
+    /// The log positions of this machine's changes that were still in progress at or after `began`.
     pub fn own_since(&self, began: Time) -> BTreeSet<usize> {
         let positions = self.world.positions.borrow();
         let changes = self.changes.borrow();
@@ -260,7 +261,7 @@ impl Mount {
         }
     }
 
-    /// Sends the next message about the cache, and waits for the answer.
+    /// Sends the next cache lease request, and handles the reply. Returns `false` if no request is due.
     async fn poll(self: &Rc<Self>) -> bool {
         let sent = self.now();
         let Some(request) = self.names.borrow_mut().next_request(sent) else { return false };
@@ -276,7 +277,7 @@ impl Mount {
         for drop in drops {
             self.world.tasks.spawn(self.process, self.clone().carry_out(drop));
         }
-        // Most drops take no longer than this.
+        // Let most invalidations finish, so that the next poll acknowledges them.
         self.world.tasks.sleep(Span(20_000)).await;
         true
     }
@@ -284,7 +285,7 @@ impl Mount {
     async fn carry_out(self: Rc<Self>, drop: KernelDrop) {
         let (began, until) = (self.world.tasks.now(), self.real(drop.until));
         if !self.world.plan.is_calm && self.world.tasks.chance(0.002) {
-            // The thread hangs, but the mount goes on to listen.
+            // The invalidating thread hangs, while the mount keeps polling.
             self.world.tasks.sleep_ms(5000).await;
         }
         for place in &drop.names {
@@ -309,7 +310,7 @@ impl Mount {
         }
         self.names.borrow_mut().dropped(&drop);
         if self.world.tasks.now() > began {
-            // The poll that is open does not contain it.
+            // The pending poll was sent too early to acknowledge this invalidation, so send another.
             self.poll().await;
         }
     }

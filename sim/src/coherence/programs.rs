@@ -17,11 +17,11 @@ const NAMES: [&[u8]; 4] = [b"a", b"b", b"c", b"d"];
 const RENAMES: FileId = FileId(0);
 /// Number of directories that a program works in.
 const KNOWN: usize = 6;
-/// Numbers of processes: mounts, programs on them, and a client without a mount.
+/// First process ids of mounts and of their programs.
 const MOUNTS: u64 = 10;
 const PROGRAMS: u64 = 100;
 const COMMANDS: ClientId = ClientId(1);
-/// The id under which the last one has directories for itself.
+/// The id under which the client without a mount holds directory delegations.
 const HOLDER: ClientId = ClientId(2);
 
 /// Runs everything for the length of the plan.
@@ -81,11 +81,11 @@ async fn disturb_mounts(world: Rc<World>) {
     }
 }
 
-/// A client without a cache, which also removes whole trees, and gets directories for itself for a while.
+/// A client without a cache, which also removes whole trees, and holds directory delegations for a while.
 struct Commands {
     world: Rc<World>,
     requests: RequestCounter,
-    /// The number of its last batch of changes in such directories.
+    /// The number of the last batch of changes in delegated directories.
     batch: u64,
 }
 
@@ -125,7 +125,7 @@ impl Commands {
         Some(reply)
     }
 
-    /// Gets a directory for itself, and creates a name there that nobody is told of.
+    /// Acquires a directory's delegation, and creates a name under it, for which no invalidation is sent.
     async fn change_alone(&mut self, path: &[u8], name: &[u8]) {
         let world = self.world.clone();
         let inode = |path: &[u8]| world.masters.borrow().state.stat(path).ok().map(|attr| attr.file);
@@ -234,7 +234,7 @@ impl Program {
                     world.count(|done| done.by_kernel += 1);
                     break known.inode;
                 }
-                // A present name is looked up again without the lock.
+                // A positive entry is revalidated without the directory lock.
                 Some(Dentry { inode: Some(before), id, .. }) => {
                     let (attr, until) = self.look_up(place).await;
                     let is_same = attr.is_some_and(|attr| attr.file == before);
@@ -242,7 +242,8 @@ impl Program {
                     match names.get_mut(place).filter(|known| known.id == id) {
                         Some(known) if is_same => known.until = until,
                         Some(_) => _ = names.remove(place),
-                        // It was dropped meanwhile. This call goes on with the answer, and others ask again.
+                        // The entry was invalidated meanwhile. This call uses the reply, and later calls
+                        // repeat the lookup.
                         None => {}
                     }
                     if is_same {
@@ -292,7 +293,7 @@ impl Program {
         self.mount.kernel.names.borrow_mut().insert(place.clone(), new);
     }
 
-    /// Asks the mount for a name. Returns until when the kernel may use it.
+    /// Sends a lookup to the mount. Returns the attributes and the entry's expiry time.
     async fn look_up(&self, place: &NameIn) -> (Option<Attr>, Time) {
         let mount = &self.mount;
         let requested = mount.world.tasks.number();
@@ -341,7 +342,7 @@ impl Program {
         let (mount, world) = (&self.mount, &self.mount.world);
         let directories: Vec<FileId> = names.iter().map(|(directory, _)| *directory).collect();
         let answer = mount.change(mutation, (names, inodes.clone()), then).await;
-        // The kernel does this, too.
+        // Like Linux, invalidate the attributes of all inodes that the change touches.
         for inode in directories.into_iter().chain(inodes) {
             mount.kernel.drop_attr(world, inode);
         }
@@ -401,7 +402,7 @@ impl Program {
             if let Some((_, times)) = answer {
                 let mut names = mount.kernel.names.borrow_mut();
                 names.remove(&to);
-                // The mount drops the new name at once if it may not cache it.
+                // The mount invalidates the new name at once unless it may be cached.
                 if let Some(moved) = names.remove(&from).filter(|_| times.name > Span::default()) {
                     names.insert(to, moved);
                 }

@@ -1,4 +1,4 @@
-//! A model of what Linux keeps of a FUSE file, and of its part in the calls of programs.
+//! A model of Linux's cache of a FUSE file, and of the kernel's part in system calls.
 
 use super::World;
 use client_core::file_view::Answer;
@@ -18,7 +18,8 @@ struct Page {
 
 pub struct Kernel {
     length: Cell<u64>,
-    /// Counts what has happened to the attributes. An answer is ignored if this has changed since its request.
+    /// Counts updates and invalidations of the attributes. A reply is ignored if the count has changed since
+    /// its request.
     events: Cell<u64>,
     has_attributes: Cell<bool>,
     /// The lock of the inode, which writes and changes of attributes hold.
@@ -63,7 +64,7 @@ impl Kernel {
         self.pages.borrow().get(&index).is_none_or(|page| !page.is_locked)
     }
 
-    /// Takes attributes. Returns whether the length has changed.
+    /// Applies the attributes of a reply. Returns whether the length has changed.
     fn take(&self, answer: Answer) -> bool {
         self.drop_attributes();
         self.has_attributes.set(answer.may_keep);
@@ -80,7 +81,7 @@ impl Kernel {
 impl World {
     // --- notifications -----------------------------------------------------------------------------
 
-    /// Drops the pages from this offset on, one after another. Changed bytes are written back.
+    /// Invalidates the pages from this offset on, one by one. Dirty bytes are written back.
     pub async fn drop_pages(&self, from: u64) {
         let indexes: Vec<u64> =
             self.kernel.pages.borrow().range(place(from).0..).map(|(at, _)| *at).collect();
@@ -104,7 +105,8 @@ impl World {
 
     // --- calls of programs -------------------------------------------------------------------------
 
-    /// Waits for attributes, and returns their length. If it is another one, the kernel drops its pages afterwards.
+    /// Requests attributes, and returns the file length in them. If the length has changed, the kernel then
+    /// invalidates its pages.
     async fn ask(&self, answer: impl Future<Output = Answer>) -> u64 {
         let events = self.kernel.events.get();
         self.delay().await;
@@ -117,7 +119,8 @@ impl World {
         answer.length
     }
 
-    /// The length that `stat` returns. `read` and a search for the end ask in the same way, but use the kernel's length.
+    /// The length that `stat` returns. `read` and `SEEK_END` refresh the attributes likewise, but then use
+    /// the kernel's length.
     pub async fn stat(&self) -> u64 {
         match self.kernel.has_attributes.get() {
             true => self.kernel.length(),
@@ -170,8 +173,8 @@ impl World {
         page.dirty.insert(within);
     }
 
-    /// Writes a byte through the pages, at the end if there is no offset. A page that was not in the cache stays locked until the answer, and is
-    /// of no use afterwards.
+    /// Writes a byte through the page cache, at the end if there is no offset. An uncached page stays locked
+    /// until the reply, and is then discarded.
     pub async fn write_buffered(&self, offset: Option<u64>, byte: u8) {
         let kernel = &self.kernel;
         self.until(|| !kernel.is_locked()).await;
@@ -195,7 +198,7 @@ impl World {
         kernel.is_locked.set(false);
     }
 
-    /// The kernel takes its own length for the place of the record.
+    /// A direct append. The kernel assumes that the data lands at its cached file length.
     pub async fn append(&self, count: u64) {
         self.until(|| !self.kernel.is_locked()).await;
         self.kernel.is_locked.set(true);

@@ -1,4 +1,5 @@
-//! What the process of a mount does around `FileView`: it asks the servers, answers the kernel, and notifies it.
+//! A model of the mount's process around `FileView`: requests to the servers, and replies and notifications
+//! to the kernel.
 
 use super::kernel::PAGE;
 use super::{APPENDED, World};
@@ -10,18 +11,18 @@ use common::{Serial, Span, Time};
 use std::cell::{Cell, RefCell, RefMut};
 use std::ops::Range;
 
-/// The clock of the machine begins here.
+/// The initial value of the machine's clock.
 const BOOT: Span = Span::from_ms(60_000);
-/// They never change.
+/// The file's mode, owner and group, which never change.
 const RIGHTS: Rights = (0o644, 0, 0);
-/// The mount cannot tell the programs apart.
+/// All programs use one thread id, so the mount cannot distinguish them.
 const THREAD: u32 = 0;
 
 pub struct Mount {
     view: RefCell<FileView>,
     /// The length in the layout of the open file. Reads end there.
     layout: Cell<u64>,
-    /// A length in the cache of the client, and when it was asked for.
+    /// The length in the client's cache, and when it was requested.
     recent: Cell<(u64, Time)>,
     is_showing: Cell<bool>,
 }
@@ -50,7 +51,7 @@ impl World {
         self.mount.view.borrow_mut()
     }
 
-    /// Asks the servers.
+    /// Fetches the file's length and version from the servers.
     async fn measure(&self) -> (Measured, Option<Version>) {
         let asked = self.now();
         self.delay().await;
@@ -62,7 +63,8 @@ impl World {
         )
     }
 
-    /// The same, unless the cache has an answer. It gets only those of this function, so it is often outdated.
+    /// Returns the cached length, and fetches it if it has expired. Only this function fills the cache, so
+    /// the result is often stale.
     async fn measure_roughly(&self) -> Measured {
         let began = self.now();
         if began.since(self.mount.recent.get().1) >= RECENT {
@@ -71,7 +73,7 @@ impl World {
         Measured { length: self.mount.recent.get().0, times: (0, 0), rights: RIGHTS, age: Age::Recent(began) }
     }
 
-    /// Carries out a showing. The caller has the file's turn until it waits again.
+    /// Refreshes the kernel's cache of the file. No other refresh can begin before the caller's next `await`.
     async fn show(&self, mut showing: Showing) {
         self.until(|| !self.mount.is_showing.get()).await;
         self.mount.is_showing.set(true);
@@ -153,7 +155,8 @@ impl World {
         read().await
     }
 
-    /// `has_page_locked` stands for a drop that does not end in time, because it waits for this write.
+    /// `has_page_locked` models an invalidation that times out, because it waits for the page that this write
+    /// has locked.
     pub async fn on_buffered_write(&self, offset: u64, byte: u8, has_page_locked: bool) {
         let end = offset + 1;
         self.view().begin_write(end, WritePath::Buffered);

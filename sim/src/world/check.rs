@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 const MEMBERS_CHANGE_MAX: u32 = 10;
 /// The connection of the checker.
 pub(super) const CHECKER: u64 = u64::MAX;
-/// Requests of the checker: a read, and one that only makes the store look at the chunk.
+/// Request ids of the checker: a read, and a `Stat` that only makes the store activate the chunk.
 const READ: u64 = 1;
 const POKE: u64 = 0;
 /// Time after which a refused read is repeated.
@@ -42,7 +42,7 @@ impl World {
             if !config.members.contains(&store) {
                 return Err(Code::StaleEpoch);
             }
-            // Replicas drop what a truncation has removed. Strips keep it.
+            // Replicas discard truncated data, whereas strips keep it.
             let end = config.sealed.filter(|_| config.code().is_none()).unwrap_or(u64::MAX);
             let len = end.saturating_sub(offset).min(PIECE_BYTES_MAX as u64) as u32;
             if len == 0 {
@@ -97,7 +97,7 @@ impl World {
         };
     }
 
-    /// P1, P3, P4 at rest: all replicas serve the same data. Each acknowledged append is there once and
+    /// Checks guarantees P1, P3 and P4 on the idle cluster: all replicas serve the same data. Each acknowledged append is there once and
     /// complete. Overwritten ranges contain the write with the highest sequence number.
     pub fn check_promises(&mut self) {
         self.check_fences();
@@ -110,11 +110,12 @@ impl World {
         }
     }
 
-    /// A chunk may only be lost if all stores with its last replicas are, which is beyond the fault model.
+    /// A chunk may only be lost together with all stores that held its last replicas, which is beyond the fault model.
     /// The masters must report it as lost.
     fn check_lost(&mut self, handle: ChunkHandle) {
         if self.plan.options.recoveries > 0 && self.acked_in(handle).is_empty() {
-            // After a change of epoch that no store has heard of, a recovery cannot know that nothing was written.
+            // If no store learned of the last epoch change, a recovery cannot prove that the chunk is empty,
+            // and may report it as lost.
             return;
         }
         let config = self.config(handle);

@@ -15,7 +15,7 @@ use std::ops::Range;
 
 /// Probability that a message of a writer arrives late.
 const LATE: f64 = 0.01;
-/// Longest pause of a client before it asks again, if the chunk may forget its answers.
+/// Time within which a client retries if the chunk has too many clients to keep all their replies.
 const ASKS_FOR: Span = Span::from_ms(1000);
 /// Overwrites begin below this offset. The range is small, so that most bytes are overwritten many times.
 const OVERWRITTEN: u64 = 100_000;
@@ -87,7 +87,8 @@ impl World {
             }
             self.writers[c].config = self.primary_is_silent(handle);
         }
-        // A store that does not answer keeps its strip, so the chain would stay broken.
+        // An unresponsive store is not removed from a coded chunk, so the chain would stay broken. Push to
+        // the primary only.
         let writer = &mut self.writers[c];
         if let Some(wanted) =
             writer.wanted.as_mut().filter(|wanted| !wanted.pushed && writer.config.code().is_some())
@@ -168,12 +169,12 @@ impl World {
                     self.send(c);
                 }
             }
-            // The answer is lost. The client asks again, and must get the same answer.
+            // The answer is lost. The client retries, and must get the same answer.
             ClientChunkReply::Written { .. } if self.rng.random_bool(ANSWERS_LOST) => {
                 let longest = if self.rng.random_bool(LONG_THOUGHTS) { 4000 } else { 1 };
                 let thought = Span::from_ms(self.rng.random_range(0..longest));
                 let until = self.now + thought;
-                // If the chunk may forget idle clients, they ask again before that.
+                // If the chunk may evict the replies of idle clients, retry before that happens.
                 let is_crowded = self.plan.options.writers as usize > CHUNK_CLIENTS_MAX;
                 let latest = if is_crowded { wanted.begun_at + ASKS_FOR } else { Time::NEVER };
                 self.writers[c].thinks_until = until.min(latest);

@@ -1,4 +1,5 @@
-//! Simulates clones: a client has a chunk forked for another file, at any moment, and may miss the answer.
+//! Simulates clones: at any moment, a client requests a fork of a chunk for another file, and may lose the
+//! reply.
 
 use super::{Event, World, Writer, create};
 use bytes::Bytes;
@@ -9,7 +10,7 @@ use common::wire::client_master::{MasterReply, Mutation};
 use common::{ChunkHandle, Span, Time};
 use rand::RngExt;
 
-/// A clone. Its requests have a connection of their own.
+/// A clone operation. Each uses a connection of its own.
 #[derive(Clone, Debug)]
 pub(super) struct ChunkClone {
     /// The original chunk, as the client saw it in the live tree or in a snapshot.
@@ -17,14 +18,14 @@ pub(super) struct ChunkClone {
     /// How much of the chunk belonged to its file, which may have been truncated.
     left: u64,
     to: ChunkConfig,
-    /// The clone has the data that the original had at some moment from here on: the request for the clone or
-    /// for the snapshot.
+    /// Earliest time whose data the clone may have: when the clone, or its source snapshot, was requested.
     since: Time,
-    /// And up to this moment, when the masters had added the clone to its file, or had taken the snapshot.
+    /// Latest time whose data the clone may have: when the masters added it to its file, or finished its
+    /// source snapshot.
     until: Option<Time>,
-    /// Whether it was added to its file.
+    /// Whether the clone was added to its file.
     done: bool,
-    /// Whether it was added or given up.
+    /// Whether the operation has ended, successfully or not.
     over: bool,
 }
 
@@ -127,7 +128,6 @@ impl World {
         self.clones.iter().filter(|c| c.done).map(|c| c.to.handle).collect()
     }
 
-    /// Whether no clone is in progress.
     pub(super) fn clones_are_over(&self) -> bool {
         self.clones.iter().all(|c| c.over)
     }

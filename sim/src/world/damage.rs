@@ -1,4 +1,5 @@
-//! Simulates disks on which data changes. Readers must never get it, and the replica must be replaced.
+//! Simulates silent corruption on disks. Readers must never get corrupt data, and the replica must be
+//! replaced.
 
 use super::{Server, World};
 use bytes::Bytes;
@@ -42,12 +43,12 @@ pub(super) struct DamagedBlock {
 }
 
 impl World {
-    /// Whether data changes on disks in this run.
     pub(super) fn has_damage(&self) -> bool {
         self.plan.options.damages > 0
     }
 
-    /// Changes a bit of a chunk's data on the one disk where that may happen, also in an old copy.
+    /// Flips a bit of a chunk's data, possibly in an old copy. Each chunk is only ever corrupted on one
+    /// store.
     pub(super) fn damage(&mut self, chunk: usize) {
         let (handle, store) = (self.handles[chunk], chunk % self.servers.len());
         let blocks = self.servers[store].node.as_ref().map(|node| node.blocks_of(handle)).unwrap_or_default();
@@ -72,8 +73,7 @@ impl World {
         of_copy.for_each(|damage| damage.reports += 1);
     }
 
-    /// A store becomes a replica again. A copy that it has reported as corrupt must not be a part of the new
-    /// one.
+    /// Checks that a rejoining replica reuses no block that its store has reported as corrupt.
     pub(super) fn check_new_replica(&self, handle: ChunkHandle, store: StoreId) {
         let store = self.index(store);
         let Server { node: Some(node), disk, .. } = &self.servers[store] else { return };

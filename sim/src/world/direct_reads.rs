@@ -18,12 +18,11 @@ const LOCATE_EVERY: Span = Span(7_000_000);
 /// How often each place is read, and the longest time until then, in nanoseconds.
 const READS: usize = 4;
 const LATER: u64 = 400_000_000;
-/// Number of compared bytes. Different writes differ in that many.
+/// Number of bytes compared, enough to tell any two writes apart.
 const COMPARED: u64 = 8;
-/// One of this many latest acknowledged writes is read.
+/// Each read picks among this many most recently acknowledged writes.
 const RECENT: usize = 24;
 
-/// A store's validity table.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ValidityTable {
     head: Head,
@@ -110,7 +109,7 @@ impl World {
         let at = acked.offset + self.rng.random_range(0..=acked.data.len() as u64 - COMPARED);
         let Some(got) = self.bytes_at(store, &told, at) else {
             if self.has_damage() {
-                // The client notices it, and asks a store instead.
+                // A real client detects the checksum mismatch, and falls back to a read request.
                 return;
             }
             // The place contains other data by now, so the store must have removed the token from the table.

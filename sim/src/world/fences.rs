@@ -13,12 +13,12 @@ pub(super) struct Fencing {
     families: u64,
     /// Fences of crashed workers whose successors wait for the stores.
     awaited: Vec<ClientId>,
-    /// Fences, each with the time from which others have relied on it.
+    /// Fences that all stores enforce, each with the time at which that was confirmed.
     confirmed: Vec<(ClientId, Time)>,
 }
 
 impl World {
-    /// Gives a writer ids of a new family, and registers it as a holder of locks.
+    /// Gives a writer a fresh range of client ids, and registers it as a lock holder.
     pub(super) fn begin_locks(&mut self, writer: usize) {
         self.fencing.families += 1;
         let ids = WriterIds::first(self.fencing.families);
@@ -33,7 +33,8 @@ impl World {
         self.mutate(Mutation::Unclaim { holder, of, keep: [range].into_iter().collect(), recalled: false });
     }
 
-    /// Fences a writer: only its present worker, or with its locks.
+    /// Fences a writer: only its current worker if that has `crashed`, otherwise by evicting it from its
+    /// locks.
     pub(super) fn fence(&mut self, writer: usize, crashed: bool) {
         let ids = WriterIds::of(self.writers[writer].id);
         let fence = if crashed {
@@ -81,7 +82,8 @@ impl World {
         }
     }
 
-    /// I13: the next holder reads all writes of the last one that ever take effect, unless a primary has failed.
+    /// Checks invariant I13: unless a primary has failed, no write of a lock holder commits after its locks
+    /// are released.
     fn check_nothing_uncommitted(&self, holder: ClientId) {
         let state = &self.masters.state;
         let is_first_epoch = |handle| state.config(handle).is_ok_and(|config| config.epoch.number() == 1);
@@ -102,7 +104,8 @@ impl World {
         }
     }
 
-    /// I13: no fenced write is ordered after a write that has begun when the fence was confirmed.
+    /// Checks invariant I13: no fenced write is ordered after a write that began after the fence was
+    /// confirmed.
     pub(super) fn check_fences(&self) {
         for &(fence, confirmed) in &self.fencing.confirmed {
             let later = || self.acked.iter().filter(|write| write.begun_at > confirmed);

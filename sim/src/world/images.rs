@@ -1,5 +1,4 @@
-//! Simulates stores that are set back to an earlier image of their disk, and what `chunkserver/src/control/position.rs` does
-//! against that. A store that is refused counts as lost.
+//! Simulates stores that are set back to an earlier image of their disk, and how `chunkserver/src/control/position.rs` detects such a rollback. A store that is refused counts as lost.
 
 use super::{Event, World, open, register};
 use crate::disk::MemDisk;
@@ -12,10 +11,10 @@ use master_core::{Decision, LogCommand, Reply};
 /// Pause before it is checked again whether a store can be set back.
 const TRY_AGAIN: Span = Span::from_ms(20);
 
-/// What a disk had at one moment.
+/// A point-in-time copy of a disk.
 pub(super) struct DiskImage {
     disk: MemDisk,
-    /// Where its log ends.
+    /// The end position of the store's log in the image.
     position: u64,
 }
 
@@ -47,8 +46,9 @@ impl World {
         self.faults_left -= 1;
     }
 
-    /// An image that lacks only writes after the last report is beyond the fault model if other stores fail, too. The
-    /// masters must also answer at once, because a simulated store, unlike a real one, answers other stores before its first lease.
+    /// Whether a rollback now is within the fault model. Losing only writes after the last reported position
+    /// is allowed only if no other store fails. The masters must also be reachable, because a simulated
+    /// store, unlike a real one, answers its peers before its first lease.
     fn may_set_back(&self, n: usize, image: &DiskImage) -> bool {
         let Some(position) = self.log_position(n) else { return false };
         let recorded = self.masters.state.position_of(uuid(n));
@@ -62,7 +62,7 @@ impl World {
         self.servers[n].node.as_ref().map(|node| node.stats().log_position)
     }
 
-    /// Compares a store's log with the masters' record, and returns whether it may register. If not, it ends for good.
+    /// Compares a store's log with the masters' record, and returns whether it may register. If not, the store is killed permanently.
     pub(super) fn compare_position(&mut self, n: usize) -> bool {
         let Some(position) = self.log_position(n) else { return true };
         let Ok(Decision::Answer(reply)) =
@@ -81,7 +81,7 @@ impl World {
         false
     }
 
-    /// Checks that each replica gets all committed writes, before any read makes it notice what it lacks.
+    /// Checks that inventories alone bring every replica up to date, before any read reveals missing writes.
     pub fn check_inventories(&mut self) {
         if !self.plan.options.inventories {
             return;
@@ -105,7 +105,8 @@ impl World {
     /// A store reports its position. This draws no random number and adds no event, so that saved plans repeat their
     /// runs.
     pub(super) fn report_position(&mut self, n: usize, session: SessionId) {
-        // Damage to the last batch of its log would get the store refused, and it may have the last good copy of a chunk.
+        // No reports in runs with corruption: a damaged last log batch would get the store refused, although
+        // it may have a chunk's last good copy.
         let reports = !self.has_damage() && !self.plan.options.positions_unreported;
         let Some(position) = self.log_position(n).filter(|_| reports) else { return };
         let (server, state) = (&mut self.servers[n], &mut self.masters.state);

@@ -10,7 +10,7 @@ use master_core::Command;
 use rand::RngExt;
 
 impl World {
-    /// Sends a store's heartbeat.
+    /// Sends a store's heartbeat, and schedules the next one.
     pub(super) fn send_heartbeat(&mut self, n: usize, session: SessionId) {
         let life = self.servers[n].life;
         if self.servers[n].session != session {
@@ -22,7 +22,7 @@ impl World {
         self.send_one_heartbeat(n, session);
     }
 
-    /// The same, without planning the next one.
+    /// Sends a heartbeat without scheduling the next one.
     pub(super) fn send_one_heartbeat(&mut self, n: usize, session: SessionId) {
         let life = self.servers[n].life;
         if self.servers[n].session != session {
@@ -53,7 +53,8 @@ impl World {
         if renewed.session == self.servers[n].session {
             self.servers[n].fences = renewed.fences;
         }
-        // Jobs and fences advance with heartbeats. Without them, early ones only make races rarer.
+        // Only jobs and fences need early heartbeats. In other runs, early heartbeats would just make races
+        // rarer.
         if let Some(after) =
             renewed.next_heartbeat.filter(|_| self.has_policies() || self.plan.options.fences > 0)
             && self.servers[n].early_heartbeat <= self.now
@@ -67,8 +68,8 @@ impl World {
         }
     }
 
-    /// Takes a store with a hanging disk out of service until the disk works again. Whether other disks are
-    /// better is not checked here: that decides whether it is useful, not whether it is correct.
+    /// Takes a store with a hung disk out of service until the disk recovers. Unlike a real store, it does
+    /// not check that other disks are healthier, since correctness does not depend on that.
     pub(super) fn self_fence(&mut self, n: usize) {
         if self.now < self.servers[n].hung_until && self.masters_lead() && !self.is_deaf(n) {
             self.step(n, Input::EndSession);

@@ -25,10 +25,10 @@ const ASK_AGAIN: Span = Span::from_ms(50);
 const ANSWERS_LOST: f64 = 0.02;
 /// Probability that an answer is late.
 const ANSWERS_LATE: f64 = 0.02;
-/// Probability that a chunk is moved without a reason, and that a copy or move is given up without one.
+/// Probabilities that a chunk is moved at random, and that a copy or move is aborted at random.
 const MOVES: f64 = 0.002;
 const GIVEN_UP: f64 = 0.01;
-/// Copies are given up for this long after the last fault, in milliseconds. Like all faults, that has to end: on a busy
+/// Copies are aborted at random for this long after the last fault, in milliseconds. Like all faults, that has to end: on a busy
 /// link, a chunk with many extents can take longer to copy than any attempt is allowed to last.
 const DISTURBED_FOR_MS: u64 = 20_000;
 /// Probability that a round of repairs replaces all stores that are down. Otherwise the masters wait for `DEAD_MS`
@@ -50,7 +50,7 @@ pub(super) struct Masters {
     corrupt: CorruptCopies,
     pub repairs: Repairs,
     pub conversions: Conversions,
-    /// Earlier states, if the masters will be lost.
+    /// Earlier states, kept only if the plan includes a loss of all masters.
     pub kept: Kept,
 }
 
@@ -99,12 +99,11 @@ impl World {
         assert_eq!(self.mutate(Mutation::DeclareLost { store }), MasterReply::Done);
     }
 
-    /// Whether the masters have a leader.
     pub(super) fn masters_lead(&self) -> bool {
         self.now >= self.masters.away_until
     }
 
-    /// Leaves the masters without a leader for some time. The next one has heard from no store yet.
+    /// Leaves the masters without a leader for some time. The next leader starts without any heartbeats.
     pub(super) fn election(&mut self, ms: u64) {
         self.masters.away_until = self.masters.away_until.max(self.now + Span::from_ms(ms));
         let Masters { state, away_until, leader, repairs, conversions, .. } = &mut self.masters;
@@ -183,7 +182,7 @@ impl World {
             capacity: 0,
             used: 0,
             confirmed,
-            // Stores know each other here.
+            // Simulated stores need no address table, so they claim to have the latest.
             table: self.masters.state.table_version(),
             snapshot: known,
         };
@@ -239,7 +238,7 @@ impl World {
         self.later(answer(input));
     }
 
-    /// Handles a request whose answer nobody waits for.
+    /// Handles a request that has already timed out at the store, and discards the reply.
     pub(super) fn on_request_given_up(&mut self, n: usize, session: SessionId, ask: MasterQuery) {
         if self.masters_lead() {
             self.answer(self.servers[n].id, session, ask);
@@ -277,7 +276,8 @@ impl World {
         }
     }
 
-    /// A replica that joins on the server of another one must take its place at once. Only a primary leaves later.
+    /// Checks and counts moves between two disks of a server: the new replica must replace the old one at
+    /// once, unless that is the primary.
     fn count_swap(&mut self, before: &[StoreId], after: &ChunkConfig, joined: StoreId) {
         let is_beside =
             |other: &StoreId| *other != joined && self.server_of(*other) == self.server_of(joined);
@@ -310,7 +310,8 @@ impl World {
         }
     }
 
-    /// A store can also miss a strip because it has not heard yet that this has moved, and it may have got one since.
+    /// Handles a store's report of a missing strip. The report can be stale: the strip may have moved, or the
+    /// store may have received it since.
     fn on_missing_strip(&mut self, strip: ChunkHandle, store: StoreId) -> StoreReply {
         let Masters { state, leader, .. } = &mut self.masters;
         let decision =
@@ -431,7 +432,7 @@ impl World {
         }
     }
 
-    /// Now and then, a copy or move is given up, or a move begins, without a reason.
+    /// Occasionally aborts a copy or move, or starts a move, at random.
     fn disturb_repairs(&mut self) {
         let goes_on = self.ms() < self.plan.options.span_ms + DISTURBED_FOR_MS;
         for (handle, repair) in self.masters.state.repairs().collect::<Vec<_>>() {

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 
 /// How many times a plan may double the delays of disks or messages.
 const DOUBLED_MAX: u32 = 8;
-/// How many times the time for the faults of a run is halved at most, if each seed draws it.
+/// Maximum number of times that `Options::draw` halves `span_ms`.
 const SPANS_HALVED: u32 = 6;
 
 /// Least time for the faults of a run in which chunks are converted, in milliseconds.
@@ -25,13 +25,11 @@ const CODED_SPAN_MS: u64 = 1500;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Options {
-    /// Number of stores.
     pub stores: u32,
     /// Replicas of each chunk.
     pub replicas: u8,
     /// Number of chunks. The writers are spread over them in turn.
     pub chunks: u32,
-    /// Number of writers.
     pub writers: u32,
     /// Number of writes of each writer.
     pub writes: u32,
@@ -66,10 +64,8 @@ pub struct Options {
     /// How often the oldest snapshot is deleted.
     #[serde(default)]
     pub deletions: u32,
-    /// Number of clones.
     #[serde(default)]
     pub clones: u32,
-    /// Number of truncations.
     #[serde(default)]
     pub truncations: u32,
     /// Number of files that are emptied, possibly while their chunk is open.
@@ -97,7 +93,7 @@ pub struct Options {
     /// replicas, chunks can be lost, and the masters must report that.
     #[serde(default)]
     pub losses: u32,
-    /// Whether those stores are never declared lost. Their chunks must get all replicas back all the same.
+    /// Whether the stores in `losses` are never declared lost. Their chunks must still regain all replicas.
     #[serde(default)]
     pub losses_unsaid: bool,
     /// How many times the usual delay of a disk is doubled.
@@ -106,42 +102,43 @@ pub struct Options {
     /// How many times the usual delay of a message is doubled.
     #[serde(default)]
     pub slow_links: u32,
-    /// Whether each seed draws numbers of its own, and those here are the highest. Plans contain the drawn
-    /// ones.
+    /// Whether each seed draws its own options, with these values as upper bounds. Plans contain the drawn
+    /// values.
     #[serde(skip)]
     pub varied: bool,
     /// Whether the writers append with every third seed, whatever `append` says.
     #[serde(skip)]
     pub varied_writes: bool,
-    /// How often all masters are lost. Another one continues with an older state.
+    /// How often all masters are lost. A new master then recovers from an older state.
     #[serde(default)]
     pub recoveries: u32,
-    /// Number of stores that are lost together with the masters. Then the latest state is left.
+    /// Number of stores that are lost together with the masters. If nonzero, the recovery starts from the latest state.
     #[serde(default)]
     pub recovery_losses: u32,
-    /// How often an upload is completed. If at all, the files of all chunks are parts of uploads.
+    /// How often an upload is completed. If nonzero, the files of all chunks are parts of uploads.
     #[serde(default)]
     pub uploads: u32,
-    /// Number of stores that are set back to an earlier image of their disk. Those that are refused count as lost.
+    /// Number of stores that are set back to an earlier image of their disk. Stores that the masters then refuse count as lost.
     #[serde(default)]
     pub set_backs: u32,
-    /// Stores report no positions, so the masters recognise no earlier image.
+    /// Whether stores omit reporting their log positions, so that the masters cannot detect a rolled-back
+    /// disk.
     #[serde(default)]
     pub positions_unreported: bool,
     /// Whether stores compare their copies with the masters' list.
     #[serde(default)]
     pub inventories: bool,
-    /// Whether stores serve chunks that are younger than their lease without asking the masters. With every fourth seed
-    /// they ask all the same, since many more queries then meet the faults.
+    /// Whether stores serve chunks created during their lease without confirmation from the masters. Every
+    /// fourth seed confirms anyway, which exposes many more requests to the faults.
     #[serde(default)]
     pub young_chunks: bool,
     /// Whether with every fourth seed each additional checkpoint is a round of compaction instead.
     #[serde(default)]
     pub compactions: bool,
-    /// How often the erasure policy is set. If at all, writers rest at times, and chunks are converted meanwhile.
+    /// How often the erasure policy is set. If nonzero, writers pause at times, and chunks are converted meanwhile.
     #[serde(default)]
     pub policies: u32,
-    /// How often a writer is fenced. If at all, each writer is a holder of locks.
+    /// How often a writer is fenced. If nonzero, each writer is a holder of locks.
     #[serde(default)]
     pub fences: u32,
     /// How many of the last stores are second disks of the first servers. A scenario has them in addition to its `stores`.
@@ -154,7 +151,6 @@ pub struct Options {
 pub struct Fault {
     /// Microseconds after the beginning.
     pub at_us: u64,
-    /// The fault.
     pub what: FaultKind,
 }
 
@@ -163,64 +159,51 @@ pub struct Fault {
 pub enum FaultKind {
     /// A process is killed, and restarted later.
     Kill {
-        /// The store.
         store: usize,
         /// Whether the host loses its power.
         power: bool,
-        /// Whether the masters learn of it at once. If not, the lease has to end.
+        /// Whether the masters are notified at once. Otherwise they wait for the lease to expire.
         told: bool,
         /// Time until the restart, in milliseconds.
         back_ms: u64,
     },
     /// A process is paused.
     Pause {
-        /// The store.
         store: usize,
-        /// Duration in milliseconds.
         ms: u64,
     },
-    /// A disk completes nothing.
+    /// A disk hangs, and completes no operation.
     Hang {
-        /// The store.
         store: usize,
-        /// Duration in milliseconds.
         ms: u64,
     },
     /// Messages from one store to another do not arrive.
     Cut {
-        /// The sender.
         from: usize,
-        /// The receiver.
         to: usize,
-        /// Duration in milliseconds.
         ms: u64,
         /// Whether the connection breaks. If not, the messages arrive at the end.
         breaks: bool,
     },
     /// A store is cut off from the masters.
     Deaf {
-        /// The store.
         store: usize,
-        /// Duration in milliseconds.
         ms: u64,
     },
     /// A store is cut off from the masters and all other stores, but not from clients.
     Island {
-        /// The store.
         store: usize,
-        /// Duration in milliseconds.
         ms: u64,
-        /// Whether its connections break.
+        /// Whether the store's connections break.
         breaks: bool,
     },
-    /// The masters have no leader. The next one has heard from no store yet.
+    /// The masters have no leader. The next leader starts without any heartbeats.
     Election {
-        /// Duration in milliseconds.
         ms: u64,
     },
-    /// All masters are lost. Another one continues with their state of some time ago.
+    /// All masters are lost, and a new master recovers from an earlier state.
     LoseMasters {
-        /// The age of that state in milliseconds.
+        /// The age of the recovered state in milliseconds.
         behind_ms: u64,
         /// Stores that are lost for good at the same time.
         stores: Vec<usize>,
@@ -229,23 +212,20 @@ pub enum FaultKind {
     Drain {
         /// The server, by the number of one of its stores.
         store: usize,
-        /// Duration in milliseconds.
         ms: u64,
     },
     /// A store is lost for good, and later declared lost.
     Lose {
-        /// The store.
         store: usize,
-        /// Whether the masters learn at once that it died.
+        /// Whether the masters learn at once that the store has died.
         told: bool,
-        /// Time until it is declared lost, in milliseconds.
+        /// Time until the store is declared lost, in milliseconds.
         after_ms: u64,
     },
     /// An image of a store's disk is taken. Later the store is killed, and started from that image.
     SetBack {
-        /// The store.
         store: usize,
-        /// Least time until then, in milliseconds.
+        /// Minimum time between taking the image and the rollback.
         after_ms: u64,
     },
     /// A snapshot of the root directory is taken.
@@ -254,33 +234,32 @@ pub enum FaultKind {
     DeleteSnapshot,
     /// A chunk is cloned.
     Clone {
-        /// The chunk, by its number among those of the writers.
+        /// Index into the chunks that the writers use.
         chunk: usize,
     },
     /// The file of a chunk is truncated.
     Truncate {
-        /// The chunk, by its number among those of the writers.
+        /// Index into the chunks that the writers use.
         chunk: usize,
     },
     /// The file of a chunk is emptied.
     Empty {
-        /// The chunk, by its number among those of the writers.
+        /// Index into the chunks that the writers use.
         chunk: usize,
     },
     /// A store begins a checkpoint.
     Checkpoint {
-        /// The store.
         store: usize,
     },
-    /// A bit of a chunk's data changes on a disk. For each chunk it is always the same disk, so that others
+    /// A bit of a chunk's data changes on a disk. For each chunk it is always the same disk, so that the other replicas
     /// have good copies of all data.
     Damage {
-        /// The chunk, by its number among those of the writers.
+        /// Index into the chunks that the writers use.
         chunk: usize,
     },
-    /// The upload is completed whose part has a chunk.
+    /// The multipart upload that contains a chunk is completed.
     Complete {
-        /// The chunk, by its number among those of the writers.
+        /// Index into the chunks that the writers use.
         chunk: usize,
     },
     /// The erasure policy of the root is set.
@@ -290,9 +269,8 @@ pub enum FaultKind {
     },
     /// A writer is fenced.
     Fence {
-        /// The writer.
         writer: usize,
-        /// Whether only its worker has crashed. Otherwise it loses its locks.
+        /// Whether only the writer's worker process has crashed. Otherwise the writer loses its locks.
         crashed: bool,
     },
 }
@@ -301,17 +279,13 @@ pub enum FaultKind {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Plan {
-    /// Name of the scenario.
     pub scenario: String,
     /// Seed for everything except the faults: delays, sizes, and which replicas are read.
     pub seed: u64,
-    /// The state machine version of the masters, if it is not the latest. With another one, a saved plan may not meet the
-    /// case for which it was saved.
+    /// The state machine version of the masters, if it is not the latest. With another version, a saved plan may not reproduce the case for which it was saved.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rules: Option<u16>,
-    /// Size of the cluster, and number of faults of each kind.
     pub options: Options,
-    /// The faults.
     pub faults: Vec<Fault>,
 }
 
@@ -382,7 +356,7 @@ pub fn scenarios() -> Vec<(&'static str, Options)> {
         late_writes: true,
         hangs: 5,
         busy: true,
-        // Together with lost stores, it could hit the last good copy.
+        // Together with lost stores, corruption could hit the last good copy.
         damages: 0,
         rough_disks: true,
         losses: 2,
@@ -570,8 +544,8 @@ pub fn scenarios() -> Vec<(&'static str, Options)> {
             Options { chunks: 4, writers: 6, damages: 30, power: true, append: false, ..repair.clone() },
         ),
         ("busy", Options { chunks: 2, busy: true, kills: 4, power: true, ..repair.clone() }),
-        // More clients append to one chunk than it remembers without a time limit, and for longer than it
-        // remembers the others.
+        // More clients append to one chunk than `CHUNK_CLIENTS_MAX`, for long enough that the replies of idle
+        // clients are evicted.
         (
             "crowd",
             Options { writers: 200, writes: 3, small: true, span_ms: 12_000, kills: 4, ..calm.clone() },
@@ -630,7 +604,7 @@ pub fn scenarios() -> Vec<(&'static str, Options)> {
                 ..net.clone()
             },
         ),
-        // Most replicas of some chunks are lost, too. Others were removed while their store was away.
+        // Some chunks also lose most replicas, and others have had replicas removed while a store was down.
         (
             "recovery-losses",
             Options {
@@ -661,7 +635,7 @@ pub fn scenarios() -> Vec<(&'static str, Options)> {
         ),
         // A store comes back with an earlier image of its disk.
         ("images", Options { chunks: 4, writers: 8, kills: 3, power: true, set_backs: 1, ..repair.clone() }),
-        // Only the other replicas know what it lacks.
+        // The masters cannot detect this rollback; only the other replicas know which writes are missing.
         (
             "recent-images",
             Options {
@@ -673,7 +647,7 @@ pub fn scenarios() -> Vec<(&'static str, Options)> {
                 ..repair.clone()
             },
         ),
-        // Chunks get strips and replicas again, while their files are used in every way.
+        // Chunks are converted to strips and back, during snapshots, clones, truncations and uploads.
         (
             "coded",
             Options {
@@ -719,7 +693,7 @@ pub fn scenarios() -> Vec<(&'static str, Options)> {
             Options { losses: 2, set_backs: 1, power: true, drains: 1, deafs: 1, ..coded.clone() },
         ),
         ("coded-recovery", Options { recoveries: 1, power: true, deafs: 2, islands: 1, ..coded.clone() }),
-        // A store that was set back finds what it lacks, even in chunks that nobody uses any more.
+        // A rolled-back store finds its missing writes, even in chunks that nobody uses any more.
         (
             "inventories",
             Options {
@@ -732,7 +706,8 @@ pub fn scenarios() -> Vec<(&'static str, Options)> {
                 ..repair.clone()
             },
         ),
-        // Complete stores report nothing, however outdated the masters' list is when it arrives.
+        // Stores with all their data must report nothing missing, however stale the masters' list is on
+        // arrival.
         (
             "coded-inventories",
             Options {
@@ -753,10 +728,10 @@ pub fn scenarios() -> Vec<(&'static str, Options)> {
 }
 
 impl Options {
-    /// Draws the numbers of one run. Those given are the highest.
+    /// Draws the options of one run, with the values in `self` as upper bounds.
     fn draw(mut self, seed: u64) -> Options {
         let mut rng = StdRng::seed_from_u64(seed ^ 0x000d_1ce5);
-        // One run in five is harsh. The others are cheap, since their highest numbers are halved up to four
+        // One run in five is harsh. The others are cheap, since their upper bounds are halved up to four
         // times.
         let halved = rng.random_range(0..5);
         self.varied = false;
@@ -766,7 +741,7 @@ impl Options {
         for size in [&mut self.chunks, &mut self.writers, &mut self.writes] {
             *size = rng.random_range(1..=(*size >> halved).max(1));
         }
-        // Each kind of fault is missing in half of the runs, since it can prevent what others would show.
+        // Each kind of fault is missing in half of the runs, since it can mask bugs that other faults would reveal.
         for count in [
             &mut self.kills,
             &mut self.pauses,
@@ -799,20 +774,20 @@ impl Options {
         ] {
             *may_be = rng.random();
         }
-        // As many stores stay as a chunk has replicas. A chunk whose only replicas are lost never gets others
-        // unless that is said.
+        // Enough stores must survive for all replicas. A chunk that loses all its replicas stays stuck unless
+        // their stores are declared lost.
         self.losses = self.losses.min(self.stores - self.replicas as u32);
         // A busy link is slow anyway. If it were slower still, the masters would give up each copy before its
         // end.
         self.busy &= self.slow_links == 0;
         self.losses_unsaid &= self.losses < MIN_REPLICAS.min(self.replicas as usize) as u32;
-        // A store that is refused is one more lost store, so the same limits hold.
+        // A rolled-back store that the masters refuse counts as lost, so the limits on losses apply.
         let mut losses_max = self.stores - self.replicas as u32;
         if self.losses_unsaid {
             losses_max = losses_max.min(MIN_REPLICAS.min(self.replicas as usize) as u32 - 1);
         }
         self.set_backs = rng.random_range(0..=self.set_backs).min(losses_max - self.losses);
-        // These runs take longer, since their writers rest.
+        // Few runs use erasure coding, since their writers pause, which makes them slow.
         let can_code = self.replicas > 1 && self.stores >= 4 && rng.random_bool(0.3);
         self.policies = if can_code { rng.random_range(0..=self.policies) } else { 0 };
         if self.policies > 0 {
@@ -963,7 +938,7 @@ impl Plan {
             let store = others[rng.random_range(0..others.len())];
             faults.push(Fault { at_us, what: FaultKind::Kill { store, power, told: true, back_ms: 1000 } });
         }
-        // These are drawn last, so that the other faults of a seed do not depend on them.
+        // The following faults are drawn last, so that the other faults of a seed do not depend on them.
         for _ in 0..options.set_backs {
             let at_us = rng.random_range(1000..options.span_ms * 1000);
             let (store, after_ms) = (rng.random_range(0..stores), rng.random_range(0..=options.span_ms));

@@ -9,9 +9,8 @@ use common::{ChunkHandle, Span, StoreId, Time};
 use rand::RngExt;
 use std::ops::Range;
 
-/// Connections from this number on belong to these readers.
+/// Connections from this number on belong to range readers.
 pub(super) const RANGE_READERS: u64 = 1 << 54;
-/// Time between two reads.
 const READ_EVERY: Span = Span::from_ms(12);
 /// Maximum length of a read in bytes.
 const LENGTH_MAX: u64 = 12_000;

@@ -7,7 +7,7 @@ use common::{ChunkHandle, Span, StoreId, Time};
 use master_core::Metadata;
 use master_core::recovery::Survey;
 
-/// Until the stores are asked what they have. By then, everything has arrived that the lost masters had sent.
+/// Delay before the recovery surveys the stores. By then, all messages of the lost masters have arrived.
 const LOST_FOR: Span = Span::from_ms(6000);
 /// Pause before it is checked again whether all stores answer.
 const ASK_AGAIN: Span = Span::from_ms(50);
@@ -21,10 +21,10 @@ impl World {
         }
     }
 
-    /// All masters are lost, and these stores. What is left is the state of some time ago.
+    /// Destroys all masters and these stores. Only the masters' state of `behind_ms` ago survives.
     pub(super) fn lose_masters(&mut self, behind_ms: u64, stores: &[usize]) {
         if self.masters.away_until == Time::NEVER {
-            // They are lost already.
+            // The masters are lost already.
             return;
         }
         self.masters.away_until = Time::NEVER;
@@ -40,7 +40,7 @@ impl World {
         self.at(self.now + LOST_FOR, Event::Recover);
     }
 
-    /// A new master continues with the old state, as soon as all other stores have said what they have.
+    /// Recovers a new master from the old state, as soon as all surviving stores can report their chunks.
     pub(super) fn recover_masters(&mut self) {
         let answers = |n: &usize| {
             let server = &self.servers[*n];
@@ -60,7 +60,7 @@ impl World {
         self.trace.push(format!("{} recovered {done:?}", self.now.0));
     }
 
-    /// What the stores say that are left.
+    /// Collects the replicas and strips of all surviving stores.
     fn survey(&self) -> Survey {
         let mut survey = Survey::default();
         for (n, server) in self.servers.iter().enumerate() {

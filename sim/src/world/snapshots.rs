@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 pub(super) struct SnapshotRecord {
     pub(super) number: u64,
     name: Vec<u8>,
-    /// When it was requested.
+    /// When the snapshot was requested.
     pub(super) asked: Time,
-    /// When all stores knew of it, and the client got the answer.
+    /// When all stores knew of the snapshot, and the client got the answer.
     pub(super) finished_at: Option<Time>,
 }
 
@@ -130,8 +130,9 @@ impl World {
         self.expire();
         let live = self.handles.iter().filter(|h| !self.is_dropped(**h)).count() + self.cloned().len();
         let live = live as u64;
-        // Readers get nothing to ask for. A store that has dropped its tombstones keeps a placeholder for each such
-        // read until the masters answer, and with late answers there is always one.
+        // Stop the readers by hiding the acknowledged writes. A store without tombstones keeps a placeholder
+        // for each read of a deleted chunk until the masters reply, so with late replies its chunk count
+        // would never drop.
         let acked = std::mem::take(&mut self.acked);
         self.run_until("chunks of deleted snapshots stay", |world| {
             let mut there = world.servers.iter().filter(|s| !s.lost);

@@ -14,14 +14,14 @@ use master_core::leader::ConversionLimits;
 use master_core::{Command, Job, JobPlan};
 use rand::RngExt;
 
-/// Probability that a writer rests after a write, and the longest rest in milliseconds.
+/// Probability that a writer pauses after a write, and the longest pause.
 const RESTS: f64 = 0.6;
 const REST_MS: u64 = 1500;
 /// Probabilities that a writer begins by filling its chunk, since sparse ones are not coded, and that the strips are then
 /// longer than one fragment.
 const FILLS: f64 = 0.8;
 const LONG: f64 = 0.02;
-/// Probabilities that the writers of a chunk end their rest when a strip is complete, and when the switch is requested.
+/// Probabilities that the writers of a chunk resume early when a strip is complete, and when the switch is requested.
 const WOKEN_BY_STRIP: f64 = 0.04;
 const WOKEN_BY_SWITCH: f64 = 0.3;
 /// Probabilities that a request about a job is slow, and that it fails at the store but reaches the masters later.
@@ -29,10 +29,11 @@ const SLOW: f64 = 0.05;
 const SLOW_SWITCH: f64 = 0.2;
 const SLOW_END: f64 = 0.7;
 const GIVEN_UP: f64 = 0.5;
-/// Conversions begin for this long after the last fault, in milliseconds. One that saves no space is tried again and again.
+/// New conversions start only for this long after the last fault, since a conversion that saves no space
+/// would be retried for ever.
 const CONVERTED_FOR_MS: u64 = 1000;
 const LIMITS: ConversionLimits = ConversionLimits {
-    // The writers here do not tell the masters how long their chunks are.
+    // Simulated writers do not report chunk lengths to the masters.
     bytes_min: 0,
     search_every: Span::from_ms(20),
     again_min: Span::from_ms(200),
@@ -110,7 +111,8 @@ impl World {
         if rests { self.now + Span::from_ms(self.rng.random_range(0..REST_MS)) } else { self.now }
     }
 
-    /// A store sends a request about a job. Returns whether it is delayed here.
+    /// Injects faults around a store's request about an erasure coding job. Returns whether it has scheduled
+    /// the request with a delay.
     pub(super) fn disturb_job(&mut self, n: usize, ask: MasterQuery) -> bool {
         let (wakes, slow) = match ask.kind {
             QueryKind::Job {
@@ -120,7 +122,7 @@ impl World {
                 panic!("{} gives up the job of {}: {why:?}", self.servers[n].id, ask.handle)
             }
             QueryKind::Job { report: JobReport::Built, .. } => (WOKEN_BY_STRIP, SLOW),
-            // A request for the switch that is still on its way may overtake this.
+            // Delay the failure report often, so that a switch request in flight can overtake it.
             QueryKind::Job { report: JobReport::GaveUp(_), .. } => (0.0, SLOW_END),
             QueryKind::Switch { .. } => (WOKEN_BY_SWITCH, SLOW_SWITCH),
             QueryKind::Job { .. } | QueryKind::Uncode { .. } | QueryKind::ConfirmCoded => (0.0, SLOW),
@@ -154,7 +156,7 @@ impl World {
         true
     }
 
-    /// Whether all strips of a chunk are on stores that are not lost, as far as there are enough of these.
+    /// Whether no strip of a chunk is on a lost store, or no spare store is left to rebuild it on.
     pub(super) fn has_all_strips(&self, stores: &[StoreId]) -> bool {
         let has_strip = |id| {
             stores.iter().any(|store| !self.has_lost(*store) && self.server_of(*store) == self.server_of(id))
@@ -186,7 +188,7 @@ impl World {
         assert_eq!(wrong(self), None, "a strip of {handle} does not contain its data");
     }
 
-    /// The bytes of a strip on the disk of a store, or `None` if that is lost.
+    /// The bytes of a strip on the disk of a store, or `None` if the store is lost.
     fn strip_on(&self, store: StoreId, strip: ChunkHandle) -> Option<Vec<u8>> {
         let server = self.servers.get(self.index(store))?;
         let read = server.node.as_ref()?.blocks_of(strip).into_iter().map(|blocks| {
@@ -196,7 +198,8 @@ impl World {
         Some(read.collect::<Vec<_>>().concat())
     }
 
-    /// Whether a store may have strips or replicas again that it had deleted. Nobody tells it to delete them a second time.
+    /// Whether an undetected rollback may have resurrected deleted strips or replicas, which the masters do
+    /// not delete again.
     pub(super) fn may_keep_strips(&self) -> bool {
         self.has_policies() && self.plan.options.positions_unreported
     }

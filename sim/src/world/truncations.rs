@@ -1,5 +1,4 @@
-//! Simulates clients that truncate files at any moment, like `client/src/layout/truncate.rs`: the client has the
-//! chunk sealed, changes the file at the masters, and informs the primary. Later writes beyond the new end
+//! Simulates clients that truncate files at any moment, like `client/src/layout/truncate.rs`: the client seals the chunk, changes the file at the masters, and informs the primary. Later writes beyond the new end
 //! must not be acknowledged, because no read would ever return them. A client can also empty a file without
 //! sealing its chunk, or turn the chunk into a hole.
 
@@ -15,7 +14,7 @@ use rand::RngExt;
 
 /// Connections from this number on belong to clients that truncate files.
 pub(super) const TRUNCATORS: u64 = 1 << 52;
-/// Time after which such a client repeats an unanswered request.
+/// Time after which a truncating client retries an unanswered request.
 const PATIENCE: Span = Span::from_ms(60);
 /// After this time, a primary that cannot be reached has learned of the truncation from the masters, or has
 /// lost its lease.
@@ -32,11 +31,10 @@ const OUTDATED: f64 = 0.5;
 pub(super) enum Purpose {
     Truncate,
     Empty,
-    /// It has the chunk sealed in the same way, but then completes the file's upload.
+    /// Seals the chunk as for a truncation, but then completes the file's upload.
     Complete,
 }
 
-/// A truncation.
 #[derive(Clone, Debug)]
 pub(super) struct Truncation {
     handle: ChunkHandle,
@@ -47,7 +45,7 @@ pub(super) struct Truncation {
     /// How much of the chunk remains, when the masters truncated the file, and the last snapshot at that
     /// time.
     cut: Option<(u64, Time, u64)>,
-    /// When the primary knew of it.
+    /// When the primary learned of the truncation.
     primary_knew_at: Option<Time>,
     /// Whether the client has finished or given up.
     over: bool,
@@ -218,7 +216,6 @@ impl World {
         self.truncations[number].over = true;
     }
 
-    /// Whether no truncation is in progress.
     pub(super) fn truncations_are_over(&self) -> bool {
         self.truncations.iter().all(|t| t.over)
     }

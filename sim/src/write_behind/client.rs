@@ -9,10 +9,10 @@ use master_core::Asker;
 use std::cell::RefCell;
 use std::rc::Rc;
 
-/// The masters forget clients that have changed nothing for this long ...
+/// With `Plan::forgets`, the masters forget clients that have changed nothing for this long.
 pub const REMEMBERED: Span = Span::from_ms(7000);
-/// ... if they forget any. Then clients repeat a change for this long only. A message takes less than the
-/// rest.
+/// With `Plan::forgets`, clients retry a change only for this long, so that the last retry arrives before
+/// they are forgotten.
 const REPEATED: Span = Span::from_ms(3500);
 
 /// Why a change has no answer.
@@ -20,7 +20,7 @@ const REPEATED: Span = Span::from_ms(3500);
 pub enum Silence {
     /// The masters have not answered within the time limit.
     Late,
-    /// The masters may have forgotten it, so it was not sent again.
+    /// The masters may have forgotten the request, so a retry could apply it twice.
     Old,
 }
 
@@ -35,7 +35,7 @@ impl Client {
         Client { world: world.clone(), requests: RefCell::new(RequestCounter::new(id)) }
     }
 
-    /// Makes a change at the masters, once.
+    /// Sends a change to the masters with retries. The change takes effect at most once.
     pub async fn mutate(&self, mutation: Mutation, limit: Span) -> Result<MasterReply, Silence> {
         let (world, change) = (&self.world, self.world.tasks.number());
         let deadline = world.tasks.awake() + limit;

@@ -1,4 +1,4 @@
-//! The leading master: the real state machine, and around it what `master/src/rpc/delegations.rs` does.
+//! The leading master: the real state machine, inside a model of `master/src/rpc/delegations.rs`.
 
 use super::World;
 use super::model::{Model, Op, describe};
@@ -41,13 +41,13 @@ pub struct Progress {
     batch: u64,
     /// How many changes the masters have got.
     pub changes: u64,
-    /// A program knows that the masters have this many.
+    /// Number of changes that a sync has confirmed to a program as durable.
     pub synced: u64,
     heard: Time,
     pub is_over: bool,
 }
 
-/// What the stores tell after a loss of the masters. The bytes of files are simulated elsewhere.
+/// The stores' reports of their chunks after a loss of the masters. The bytes of files are simulated elsewhere.
 fn all_copies(state: &Metadata) -> Survey {
     let mut survey = Survey::default();
     for (id, store) in state.all_stores() {
@@ -89,8 +89,8 @@ impl World {
         masters.state.apply(&entry)
     }
 
-    /// All masters are lost, but for one that may not have heard which directories were delegated last. The
-    /// names are complete, so that they can be compared with the reference.
+    /// Recovers from one surviving master, which may lack the latest delegations. Its namespace is complete,
+    /// so that it can be compared with the reference.
     pub fn lose_masters(&self, ms: u64) {
         if std::mem::replace(&mut self.masters.borrow_mut().was_recovered, true) {
             return;
@@ -116,7 +116,7 @@ impl World {
         }
     }
 
-    /// Three stores, and the rules that know delegations.
+    /// Sets up a cluster with three stores and the latest state machine version.
     pub fn found(&self) {
         self.apply(Command::Rules { number: master_core::RULES });
         for n in 0..STORES {
@@ -188,7 +188,7 @@ impl World {
                 }
                 continue;
             }
-            // The entry is written to the log. If the leader loses its office, the next one may find it there.
+            // The entry is written to the log. If the leader is deposed, the next leader may find it there.
             self.tasks.sleep(Span(self.tasks.random(10_000..2_000_000))).await;
             let is_lost = self.term() != Some(term);
             if is_lost && (self.term().is_some() || self.tasks.chance(0.5)) {
@@ -220,7 +220,7 @@ impl World {
         let poll = self.masters.borrow_mut().leases.on_poll(holder, heard);
         match poll {
             Poll::Refused(why) if !self.plan.renews_always => return unavailable(why),
-            // Earlier builds answer, but do not count it.
+            // Masters of earlier builds reply to such a poll, but do not renew the lease.
             Poll::Refused(_) => {}
             Poll::First | Poll::Renewed => self.progress(holder, |known| known.heard = heard),
         }
@@ -274,7 +274,8 @@ impl World {
         change(self.masters.borrow_mut().holders.entry(holder).or_default())
     }
 
-    /// The masters take no further change of a mount: the names are those after the changes that they have.
+    /// Handles the end of a mount's delegations: its unsent changes are lost, so they are removed from the
+    /// reference.
     fn ended(&self, holder: ClientId) {
         let known =
             self.progress(holder, |known| std::mem::replace(known, Progress { is_over: true, ..*known }));
@@ -370,7 +371,7 @@ impl World {
         let expects_kind =
             matches!(mutation, Mutation::Unlink { only, .. } if *only != ExpectedKind::Anything);
         if code == Some(Code::HasSnapshots) || code.is_some() && expects_kind {
-            // The reference does not know these reasons.
+            // The reference does not model these refusals.
             return;
         }
         let expected = self.model.borrow_mut().carry_out(None, op.clone());
@@ -421,7 +422,7 @@ impl World {
         }
     }
 
-    /// The attributes of a directory may be a little old.
+    /// Compares attributes with the reference. Skips directories, whose attributes may be slightly stale.
     fn check_attr(&self, model: &Model, attr: &Attr) {
         let Some(node) = model.node(attr.file).filter(|node| node.kind != FileKind::Directory) else {
             return;
@@ -430,7 +431,8 @@ impl World {
         self.check_bytes(attr);
     }
 
-    /// All names at the masters are those of the reference, without the changes that they have not got yet.
+    /// Checks that the masters' namespace equals the reference, apart from changes that mounts have not sent
+    /// yet.
     pub fn check_names(&self) {
         let progress = self.masters.borrow().holders.clone();
         let has =
@@ -439,7 +441,7 @@ impl World {
         self.compare(&model, FileId::ROOT);
     }
 
-    /// Before a tree is removed, or gets a snapshot: the masters have everything that is in it.
+    /// Checks that the masters have all changes within a tree before they remove it or take a snapshot of it.
     fn check_tree(&self, request: RequestId, mutation: &Mutation) {
         let (model, by) = (self.model.borrow(), Asker::Client(request.client));
         let root = match mutation {

@@ -57,7 +57,7 @@ pub fn describe(changes: &[Change]) -> String {
 /// The change of a mount that has a delegation: the mount's id, and the number of the change.
 pub type Delayed = Option<(ClientId, u64)>;
 
-/// The number of a change that became a part of the one that creates the file.
+/// Placeholder number for a change that was merged into the pending creation of its file.
 pub const MERGED: u64 = 0;
 
 #[derive(Clone, Debug)]
@@ -159,7 +159,7 @@ impl Model {
                         _ => {}
                     }
                 } else if old.is_some() {
-                    // Two names of one file both stay.
+                    // A rename between two hard links of one file keeps both names.
                     return if *replace { Ok(()) } else { Err(Code::Exists) };
                 }
                 self.parent(from)?.entries.remove(&from.name);
@@ -182,7 +182,7 @@ impl Model {
     /// The tree without the changes of mounts for which `has` is false.
     ///
     /// # Panics
-    /// A later change needs one of these.
+    /// A later change depends on an omitted change.
     pub fn without(&self, has: impl Fn(ClientId, u64) -> bool) -> Model {
         let mut model = Model::default();
         for (by, op) in &self.past {

@@ -1,4 +1,4 @@
-//! A mount: the core with the queue, and what `mount/src/pending/sender.rs` does with it.
+//! A simulated mount: the real write-behind queue, inside a model of `mount/src/pending/sender.rs`.
 
 use super::client::{Client, Silence};
 use super::scheduler::Process;
@@ -24,11 +24,10 @@ const REFUSED_FOR: Span = Span::from_ms(2000);
 /// Why an operation fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// It is refused.
     Refused(Code),
     /// The mount has lost its changes.
     Lost,
-    /// It is not known whether it was carried out.
+    /// The operation may or may not have taken effect.
     Unknown,
 }
 
@@ -40,7 +39,8 @@ pub struct Mount {
     pub core: RefCell<WriteBehind>,
     pub holder: Cell<ClientId>,
     client: Client,
-    /// Operations at the masters, and whether a delegation is being requested (-1) or waits for that.
+    /// A reader-writer lock: the number of operations in progress at the masters, or -1 while a delegation is
+    /// being requested.
     turn: Cell<i32>,
     wants_turn: Cell<u32>,
     refused: RefCell<BTreeMap<FileId, Time>>,
@@ -52,7 +52,7 @@ pub struct Mount {
     pub open: RefCell<BTreeMap<FileId, u32>>,
     /// New files of which only this mount knows the length.
     pub pinned: RefCell<BTreeSet<FileId>>,
-    /// The clock counts this many units in a thousand.
+    /// Speed of this machine's clock, in thousandths of real time.
     rate: u64,
 }
 
@@ -212,7 +212,7 @@ impl Mount {
         }
     }
 
-    /// Stores do not have the bytes of a closed file. Returns whether to send them again.
+    /// Handles a failed flush of a closed file. Returns whether to retry it.
     pub fn failed(&self, file: FileId, why: Unstored) -> bool {
         let after = self.core.borrow_mut().failed(file, why == Unstored::Refused);
         if after == AfterFailure::Lost {
@@ -224,7 +224,8 @@ impl Mount {
         after == AfterFailure::SendAgain
     }
 
-    /// The masters have ended this holder. A late answer must not end the one after it.
+    /// Discards the delegations of a holder that the masters have ended. Ignores late replies about an
+    /// earlier holder.
     fn lose(&self, holder: ClientId) {
         if holder != self.holder.get() {
             return;
@@ -295,7 +296,7 @@ impl Mount {
         Ok(())
     }
 
-    /// Waits until the masters have all changes that concern these inodes.
+    /// Waits until the masters have all changes to these inodes.
     pub async fn settle(&self, inodes: &[FileId]) -> Outcome<()> {
         match inodes.iter().any(|inode| self.core.borrow().is_pending(*inode)) {
             true => self.send_all().await,
@@ -305,7 +306,7 @@ impl Mount {
 
     // --- delegations -------------------------------------------------------------------------------
 
-    /// Programs that change something at the masters share the turn.
+    /// Takes the lock in shared mode, for a change at the masters. This excludes requests for delegations.
     pub async fn share_turn(&self) -> Guard<'_> {
         while self.turn.get() < 0 || self.wants_turn.get() > 0 {
             self.world.look_again(1).await;

@@ -1,5 +1,5 @@
-//! Operations of programs on a mount, with the rules of `mount/src/pending/write_behind.rs`: what the core cannot answer is asked
-//! of the masters, after the changes that are pending there were sent.
+//! Operations of programs on a mount, modelled on `mount/src/pending/write_behind.rs`. An operation that the
+//! core cannot handle locally goes to the masters, after the pending changes are flushed.
 
 use super::model::{MERGED, Op};
 use super::mount::{Fault, Guard, Mount, Outcome};
@@ -14,7 +14,8 @@ use std::rc::Rc;
 
 const OWNER: Owner = Owner { uid: 5, gid: 5 };
 
-/// A change at the masters. Afterwards, the tables look again for what it concerns.
+/// Guard for a change made at the masters. Dropping it invalidates the cached names and inodes that the
+/// change touches.
 struct AtMasters<'a> {
     mount: &'a Mount,
     names: Vec<Place>,
@@ -39,7 +40,7 @@ impl Mount {
         let names: Vec<Place> = names.iter().map(|place| (*place).clone()).collect();
         self.send_all().await?;
         let turn = self.share_turn().await;
-        // From now on no other program changes these names here.
+        // Once these names are invalidated, no other program can change them locally.
         self.forget(&names, inodes);
         let begun = AtMasters { mount: self, names, inodes: inodes.to_vec(), _turn: turn };
         let concerned: Vec<FileId> =
@@ -48,7 +49,8 @@ impl Mount {
         Ok(begun)
     }
 
-    /// An operation was carried out here: compares it with the reference. `None` if only the masters can do it.
+    /// Checks the outcome of a local operation against the reference. `None` if the operation must go to the
+    /// masters.
     fn here<T>(&self, outcome: Local<T>, op: impl FnOnce(&T) -> Op) -> Option<Outcome<T>> {
         let number = self.core.borrow().last_change();
         self.judge(outcome, number, op)
@@ -73,7 +75,7 @@ impl Mount {
         }
     }
 
-    /// Only a mount that the masters know as the holder answers its programs itself.
+    /// Checks that the mount still holds its delegations, without which it must not answer locally.
     fn must_hold(&self) {
         let holder = self.holder.get();
         let is_over = self.world.progress(holder, |known| known.is_over);

@@ -10,9 +10,9 @@ const WORK: Time = Time(12_000_000_000);
 pub struct Plan {
     /// How likely a mount crashes.
     pub crashes: f64,
-    /// How likely stores take up to four seconds for the data of a file ...
+    /// Probability that stores take up to four seconds to write a file's data.
     pub slow_stores: f64,
-    /// ... and refuse it for ever.
+    /// Probability that stores refuse a file's data permanently.
     pub refusals: f64,
     /// Whether the masters forget clients that have changed nothing for a few seconds.
     pub forgets: bool,
@@ -20,7 +20,7 @@ pub struct Plan {
     pub suspends: bool,
     /// Whether the masters are of an earlier build, which answers a mount however late it returns a directory.
     pub renews_always: bool,
-    /// Stores take no data from the first of these moments to the second.
+    /// The period in which stores accept no data.
     pub hang: (Time, Time),
     /// Programs begin no operation after this time.
     pub work: Time,
@@ -55,7 +55,7 @@ impl Plan {
         (self.hang.0..self.hang.1).contains(&now)
     }
 
-    /// How much longer than usual everything can take.
+    /// The duration of the stores' hang, by which all timeouts are extended.
     pub fn delay(&self) -> Span {
         self.hang.1.since(self.hang.0)
     }

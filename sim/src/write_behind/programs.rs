@@ -1,4 +1,4 @@
-//! Random programs on two or three mounts, a client without delegations, and everything that goes wrong.
+//! Random programs on two or three mounts, a client without delegations, and fault injection.
 
 use super::World;
 use super::client::{Client, REMEMBERED, Silence};
@@ -15,14 +15,14 @@ use std::rc::Rc;
 
 /// All programs end within this time after they have begun their last operation.
 const END: Span = Span::from_ms(50_000);
-/// No operation takes longer, but for mounts that stand still and stores that hang.
+/// Time limit for an operation, apart from paused mounts and hung stores.
 const OPERATION: Span = Span::from_ms(25_000);
 const NAMES: [&[u8]; 6] = [b"a", b"b", b"c", b"d", b"e", b"f"];
-/// Directories that a program remembers.
+/// Maximum number of directories that a program works in.
 const KNOWN: usize = 6;
 
 struct Plan {
-    /// Directories in which all work, and one for each mount.
+    /// Directories that all mounts use. `own` has one more for each mount.
     shared: Vec<FileId>,
     own: Vec<FileId>,
     /// Programs, mounts and clients that have not ended.
@@ -107,11 +107,10 @@ fn name(world: &World) -> &'static [u8] {
     NAMES[world.tasks.random(0..NAMES.len() as u64) as usize]
 }
 
-/// A program on a mount.
 struct Program {
     mount: Rc<Mount>,
     known: Vec<FileId>,
-    /// A file that it has open.
+    /// A file that the program has open.
     open: Option<FileId>,
 }
 
@@ -133,7 +132,7 @@ impl Program {
         plan.left.set(plan.left.get() - 1);
     }
 
-    /// Looks up names in one directory, also while others wait for stores that hang.
+    /// Looks up names in one directory, also while other programs wait for stores that hang.
     async fn look(self, plan: Rc<Plan>) {
         let world = self.mount.world.clone();
         let mount = &self.mount;
@@ -161,7 +160,7 @@ impl Program {
 
     fn learn(&mut self, directory: FileId) {
         if self.known.len() == KNOWN {
-            // The first one is the mount's own.
+            // Keep the first directory, which is the mount's own.
             self.known.remove(1);
         }
         self.known.push(directory);
@@ -254,7 +253,7 @@ async fn keep_mounted(world: Rc<World>, plan: Rc<Plan>, own: FileId) {
                         format!("the machine of mount {} is suspended for {} ms", mount.process, 4 * ms)
                     });
                     tasks.suspend(mount.process, until);
-                    // The other side closes its connections.
+                    // Peers close their connections to a suspended machine.
                     world.cut.borrow_mut().insert(mount.process, until);
                 } else if tasks.chance(0.5) {
                     world.note(|| format!("mount {} stands still for {ms} ms", mount.process));
@@ -292,7 +291,7 @@ async fn disturb(world: Rc<World>) {
                 world.note(|| format!("no leader for {ms} ms, all masters are lost: {are_lost}"));
                 world.election(ms);
                 if are_lost {
-                    // An administrator needs longer for a recovery than mounts use their delegations.
+                    // A manual recovery takes longer than the mounts' delegation leases last.
                     world.election(2 * DELEGATION_SILENT_MS);
                     tasks.sleep_ms(2 * DELEGATION_SILENT_MS - 1).await;
                     world.lose_masters(ms);

@@ -19,7 +19,7 @@ pub type Process = u64;
 struct Task {
     process: Process,
     work: Work,
-    /// Number of its next step. Entries of the queue for earlier ones are out of date.
+    /// Number of the task's next step. Queue entries for earlier steps are stale.
     step: u64,
 }
 
@@ -29,13 +29,13 @@ pub struct Scheduler {
     next: Cell<u64>,
     current: Cell<TaskId>,
     process: Cell<Process>,
-    /// When the task that is being carried out goes on.
+    /// When the running task is to be resumed.
     continues: Cell<Time>,
     new: RefCell<Vec<(TaskId, Process, Work)>>,
     woken: RefCell<Vec<TaskId>>,
     crashed: RefCell<Vec<Process>>,
     paused: RefCell<BTreeMap<Process, Time>>,
-    /// How long the machines of processes were suspended in all.
+    /// Total time for which each process's machine was suspended.
     suspended: RefCell<BTreeMap<Process, Span>>,
 }
 
@@ -68,7 +68,7 @@ impl Scheduler {
         self.rng.borrow_mut().random_bool(probability)
     }
 
-    /// A number that nothing else gets.
+    /// Returns a unique, increasing number.
     pub fn number(&self) -> u64 {
         self.next.replace(self.next.get() + 1)
     }
@@ -77,7 +77,7 @@ impl Scheduler {
         self.current.get()
     }
 
-    /// The process of the task that is being carried out.
+    /// The process of the running task.
     pub fn process(&self) -> Process {
         self.process.get()
     }
@@ -86,7 +86,7 @@ impl Scheduler {
         self.new.borrow_mut().push((self.number(), process, Box::pin(work)));
     }
 
-    /// Has a task go on now that waits in `wait`.
+    /// Resumes a task that is blocked in `wait`.
     pub fn wake(&self, task: TaskId) {
         self.woken.borrow_mut().push(task);
     }
@@ -100,7 +100,7 @@ impl Scheduler {
         self.paused.borrow_mut().insert(process, until);
     }
 
-    /// Suspends the machine of a process: some of its clocks stand still, too.
+    /// Suspends the machine of a process. Unlike a pause, this also stops its monotonic clock.
     pub fn suspend(&self, process: Process, until: Time) {
         self.pause(process, until);
         let mut suspended = self.suspended.borrow_mut();
@@ -108,8 +108,7 @@ impl Scheduler {
         *all = Span(all.0 + until.since(self.now()).0);
     }
 
-    /// The time by which the present process measures its time limits. It does not pass while its machine is
-    /// suspended.
+    /// The running process's clock for timeouts, which stops while its machine is suspended.
     pub fn awake(&self) -> Time {
         let suspended = self.suspended.borrow().get(&self.process()).copied().unwrap_or_default();
         Time(self.now().0 - suspended.0)
@@ -142,7 +141,7 @@ impl Scheduler {
     pub fn run(&self, until: Time) {
         let mut tasks: BTreeMap<TaskId, Task> = BTreeMap::new();
         let mut queue: BinaryHeap<Reverse<(Time, u64, TaskId, u64)>> = BinaryHeap::new();
-        // Tasks that are due at the same time go on in random order.
+        // Tasks that are due at the same time run in random order.
         let entry = |at, task, step| Reverse((at, self.random(0..u64::MAX), task, step));
         loop {
             for (id, process, work) in self.new.take() {

@@ -1,4 +1,4 @@
-//! What must hold in the life of a cluster. These checks share no code with the planner: they try all stores, one by one.
+//! Invariants of data placement. These checks share no code with the planner: they try all stores, one by one.
 
 use super::cluster::{Cluster, Condition};
 use common::limits::{CHUNK_BYTES_MAX, has_space};
@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Health reports a chunk that has waited for this long.
 const LONG: Span = Span::from_ms(16 * 60_000);
 
-/// The stores of a chunk, as they are or would be.
+/// The current or a hypothetical placement of a chunk.
 #[derive(Clone)]
 struct Placed<'a> {
     cluster: &'a Cluster,
@@ -68,12 +68,13 @@ impl<'a> Placed<'a> {
         self.cluster.state.stores().is_drained(id)
     }
 
-    /// Whether a policy asks for this store to be left.
+    /// Whether the chunk must move off this store, because of a drain or its label.
     fn must_leave(&self, id: StoreId) -> bool {
         self.is_drained(id) || !self.is_in_label(id)
     }
 
-    /// Where a policy asks for a change, the chunk must still survive the loss of one rack, if it did and can.
+    /// The lower bound on `fatal_racks` for a move that a policy demands: the chunk must still survive the
+    /// loss of one rack, if it did before and enough racks remain.
     fn fatal_racks_min(&self) -> usize {
         let is_used = |id: &StoreId| !self.must_leave(*id) && !self.cluster.state.is_declared_lost(*id);
         let racks: BTreeSet<&str> =
@@ -99,14 +100,14 @@ fn is_up(cluster: &Cluster, id: StoreId) -> bool {
     cluster.disk(id).condition == Condition::Up
 }
 
-/// Whether a disk with this use leaves the trash alone.
+/// Whether a disk with `used` bytes stays below the level at which the trash is purged early.
 fn is_uncrowded(cluster: &Cluster, id: StoreId, used: u64) -> bool {
     let capacity = cluster.disk(id).register.capacity;
     used <= capacity / 1000 * 900 && used + 2 * CHUNK_BYTES_MAX <= capacity
 }
 
-/// Safety: no step lowers the losses that a chunk survives, unless a policy asks for that, and only a repair or a conversion to
-/// strips fills a disk beyond the point at which the trash is given up.
+/// Checks the safety of a command: it must not reduce a chunk's fault tolerance unless a policy demands that.
+/// Only a repair or a conversion to strips may fill a disk to the level at which the trash is purged early.
 pub fn step(cluster: &Cluster, command: &Command) {
     let (Command::Copy { handle, .. } | Command::Recode { handle, .. }) = command else { return };
     let before = Placed::of(cluster, *handle);
@@ -144,9 +145,11 @@ pub fn step(cluster: &Cluster, command: &Command) {
     }
 }
 
-/// Progress, rest and truth.
+/// Checks a settled cluster: no useful move is left, nothing moves any more, and the health report is
+/// accurate.
 pub fn at_rest(cluster: &mut Cluster, directories: &[String]) {
-    // Earlier versions choose their own stores, so some moves wait until that choice suits the planner.
+    // Earlier state machine versions choose target stores themselves, so some moves wait until that choice
+    // matches the planner's.
     if cluster.state.rules() < RULES {
         return;
     }
@@ -180,7 +183,7 @@ pub fn at_rest(cluster: &mut Cluster, directories: &[String]) {
     }
 }
 
-/// No store could take a replica or strip of this chunk, so that it would plainly be better off.
+/// Checks that no repair or move is left that would clearly improve this chunk's placement.
 fn no_step_is_left(chunk: &Placed) {
     let (cluster, handle, bytes) = (chunk.cluster, chunk.handle, chunk.bytes());
     let server = |id: StoreId| cluster.disk(id).register.server_uuid;
@@ -223,7 +226,8 @@ fn no_step_is_left(chunk: &Placed) {
     }
 }
 
-/// A chunk whose code is switched off has replicas again, if each of them could get a rack of its own.
+/// Checks that a chunk whose erasure policy is off is replicated again, if each replica could get its own
+/// rack.
 fn no_strips_are_left(chunk: &Placed) {
     let (cluster, file) = (chunk.cluster, chunk.cluster.file(chunk.handle));
     let policy = erasure_report(&cluster.state, file.path.as_bytes()).expect("the file exists").policy;
@@ -247,7 +251,7 @@ pub fn is_well(cluster: &Cluster) -> bool {
         && !cluster.files().any(|handle| Placed::of(cluster, handle).is_flawed())
 }
 
-/// Rest: few bytes move but those that a new disk gets.
+/// Checks that rebalancing has moved little more data than the added disk received.
 pub fn few_bytes_have_moved(cluster: &Cluster, added: StoreId, moved: u64) {
     let kept = cluster.disk(added).used();
     assert!(

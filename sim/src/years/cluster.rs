@@ -1,4 +1,5 @@
-//! The masters, and disks that carry out their instructions, and report their use late.
+//! The real masters' state with simulated disks, which carry out the masters' instructions and report their
+//! usage late.
 
 use super::{Done, checks};
 use common::limits::REPLICATION_DEFAULT;
@@ -24,7 +25,7 @@ const REPORT_EVERY: Span = Span::from_ms(2000);
 const STRIPS_DEAD_AFTER: Span = Span::from_ms(40_000);
 /// The cluster is at rest if the leader has proposed nothing for so long.
 const QUIET: Span = Span::from_ms(12_000);
-/// It must be at rest after this time.
+/// Time limit for the cluster to settle.
 const SETTLES_WITHIN: Span = Span::from_ms(900_000);
 /// The chance that a copy or a part of a job ends in a round.
 const ENDS: f64 = 0.6;
@@ -40,13 +41,13 @@ pub struct Disk {
     pub register: Register,
     pub condition: Condition,
     pub label: &'static str,
-    /// The length of each replica or strip that it has, and the epoch in which it was made.
+    /// The length of each replica or strip on the disk, and the epoch in which it was made.
     copies: BTreeMap<ChunkHandle, (u64, Epoch)>,
     used: u64,
 }
 
 impl Disk {
-    /// The bytes of its complete replicas and strips.
+    /// The bytes of the disk's complete replicas and strips.
     pub fn used(&self) -> u64 {
         self.used
     }
@@ -71,13 +72,13 @@ pub struct Cluster {
     pub trace: Vec<String>,
     /// The bytes of all copies and rebuilds that have begun.
     pub moved_bytes: u64,
-    /// What the leader tells administrators of the chunks that wait.
+    /// The pending repairs, as the leader lists them for administrators.
     pub waiting: Vec<RepairItem>,
     repairs: Repairs,
     conversions: Conversions,
     disks: BTreeMap<StoreId, Disk>,
     files: BTreeMap<ChunkHandle, File>,
-    /// By directory.
+    /// The policy of each directory.
     policies: BTreeMap<String, Policy>,
     cold_labels: BTreeMap<String, &'static str>,
     crowded: CrowdedSearch,
@@ -87,7 +88,8 @@ pub struct Cluster {
     /// When the leader last proposed something.
     proposed: Time,
     requests: u64,
-    /// The last attempt whose store the masters have chosen themselves, as versions before the planner do.
+    /// The last repair attempt whose target the state machine chose itself, as versions without the planner
+    /// do.
     last_unplanned: u64,
 }
 
@@ -186,7 +188,7 @@ impl Cluster {
         };
     }
 
-    /// The masters refuse a label that no rack has.
+    /// Sets a directory's policy, unless the masters refuse it because no rack has its label.
     pub fn set_policy(&mut self, directory: String, policy: Policy) {
         let reply =
             self.mutate(Mutation::SetPolicy { path: directory.clone().into(), policy: policy.clone() });
@@ -196,7 +198,7 @@ impl Cluster {
         }
     }
 
-    /// The masters refuse this before their version has tiers, like the next two.
+    /// Labels a store, unless the state machine version has no tiers yet.
     pub fn set_label(&mut self, store: StoreId, label: &'static str) {
         if self.apply(Command::StoreLabel { store, label: label.into() }) == Reply::Store(StoreReply::Done) {
             self.note(format!("{store} has the label {label}"));
@@ -204,7 +206,7 @@ impl Cluster {
         }
     }
 
-    /// All files of the directory are cold at once.
+    /// Sets a directory's cold label, which applies to all its files at once. Needs a version with tiers.
     pub fn set_cold_label(&mut self, directory: String, label: &'static str) {
         let policy = Some(ColdPolicy { label: label.into(), after_ms: 0 });
         let reply = self.mutate(Mutation::SetColdPolicy { path: directory.clone().into(), policy });
@@ -230,7 +232,7 @@ impl Cluster {
         }
     }
 
-    /// The label within which a chunk belongs.
+    /// The label of the stores on which a chunk should be placed.
     pub fn label(&self, handle: ChunkHandle) -> &str {
         let file = self.file(handle);
         self.cold_labels
@@ -281,7 +283,7 @@ impl Cluster {
         self.mutate(Mutation::Unlink { path, recursive: false, only: ExpectedKind::Anything });
     }
 
-    /// The leader deletes the trash that quotas and crowded stores cannot keep.
+    /// Purges trash as the leader does, for directories over their quota and for nearly full stores.
     pub fn reclaim(&mut self) {
         let claimed_ns = claimed_before(self.now.0, u64::MAX);
         let for_stores = self.crowded.run_round(&self.state, claimed_ns).reclaim;
@@ -320,7 +322,7 @@ impl Cluster {
         self.state.chunk(handle).expect("it exists").length
     }
 
-    /// What a job adds to each of its stores.
+    /// The bytes that a job writes to each target store.
     pub fn built_bytes(&self, handle: ChunkHandle, plan: &JobPlan) -> u64 {
         let code = match plan {
             JobPlan::Encode { code, .. } => Some(*code),
@@ -347,7 +349,7 @@ impl Cluster {
         }
     }
 
-    /// Lets a long time pass, in which nothing may happen.
+    /// Skips ahead in time, and checks that the leader proposes nothing.
     pub fn sleep(&mut self, time: Span) {
         let proposed = self.proposed;
         self.now = self.now + time;
@@ -377,7 +379,7 @@ impl Cluster {
         if self.now >= self.reported + REPORT_EVERY {
             self.report_use();
         }
-        // Stores hear of jobs by their heartbeats, so none ends in the round in which it begins.
+        // Stores receive jobs in heartbeat replies, so no job ends in the round in which it begins.
         let jobs = self.state.jobs().keys().copied().collect();
         self.lead();
         self.end_copies();
@@ -450,7 +452,8 @@ impl Cluster {
         self.disks.get_mut(&id).expect("it exists").put(copy, bytes, epoch);
     }
 
-    /// Earlier versions choose the stores of copies without regard to those in progress.
+    /// Checks that a disk is not over capacity. Earlier state machine versions are exempt, since they ignore
+    /// copies in progress.
     fn check_use(&self, id: StoreId) {
         let may_overflow = self.state.rules() < master_core::RULES;
         assert!(self.disk(id).used <= self.disk(id).register.capacity || may_overflow, "{id} overflows");

@@ -1,5 +1,5 @@
 //! Tenants with quotas share a cluster in which all quotas fit twice. One of them deletes a single file, and the others write and
-//! delete as much as they can. None may cost another its trash or a write, and the accounts must add up to the chunks.
+//! delete as much as they can. No tenant may cause another's trash to be purged or its writes to be refused, and the accounts must add up to the chunks.
 
 use super::cluster::Cluster;
 use common::limits::{CHUNK_BYTES_MAX, ORPHAN_UNEXTENDED_FULL_MS};

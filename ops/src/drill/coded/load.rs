@@ -20,7 +20,7 @@ const FILES: usize = 6;
 const LENGTHS: Range<usize> = 9 << 20..12 << 20;
 /// Maximum length of a read or write in bytes.
 const OPERATION_BYTES_MAX: usize = 300_000;
-/// Pause between two writes to a file, in milliseconds. Some of them meet replicas, some a conversion, and some strips.
+/// Pause between two writes to a file, in milliseconds. The range lets writes hit chunks before, during and after conversion.
 const WRITE_PAUSE_MS: Range<u64> = 0..2000;
 /// Pause between two reads, which leaves the cores to the conversions.
 const READ_PAUSE: Duration = Duration::from_millis(10);
@@ -63,7 +63,7 @@ impl Files {
     }
 }
 
-/// What the clients share.
+/// State shared by all clients of the load.
 #[derive(Default)]
 struct Progress {
     is_over: AtomicBool,
@@ -134,7 +134,8 @@ struct FileUser {
 }
 
 impl FileUser {
-    /// Returns the last content. The file stays open, so that reads also meet outdated configurations.
+    /// Runs until the load stops, and returns the expected content. The file stays open, so that reads also
+    /// use stale chunk configurations.
     async fn run(mut self, rewrites: bool) -> anyhow::Result<Vec<u8>> {
         let file = self.client.open(&self.path).await?;
         let mut next_write = Instant::now();

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 
-/// Its directories, and the number of names in each. They are few, so that names are used again and again.
+/// The program's directories, and the number of names in each. They are few, so that names are used again and again.
 const DIRECTORIES: [&str; 3] = ["d0", "d1", "d2"];
 const NAMES: u32 = 10;
 /// Maximum size of a file in bytes.
@@ -25,7 +25,7 @@ const SNAPSHOTS_MAX: usize = 4;
 /// How long a mount may return outdated names and attributes after a change through the other mount.
 const BELIEVED: Duration = Duration::from_millis(1300);
 
-/// What the program did.
+/// Numbers of changes made and of files verified.
 pub struct ProgramReport {
     pub changes: u64,
     pub verified: u64,
@@ -50,7 +50,7 @@ pub struct Program {
     mounts: [PathBuf; 2],
     /// Whether the mounts use `--strict`, so that each sees all changes at once.
     is_strict: bool,
-    /// Its directory, relative to the root of the cluster.
+    /// The program's directory, relative to the root of the cluster.
     directory: String,
     /// All files that ever existed.
     files: Vec<Model>,
@@ -188,8 +188,8 @@ impl Program {
         format!("{directory}/f{}", self.rng.random_range(0..NAMES))
     }
 
-    /// The mount for an operation on these names. If one of the files is open, it is the mount with the open
-    /// file. That one sees changes through the other mount in time, because this function waits for it.
+    /// Chooses the mount for an operation on these names: the mount that has one of the files open, if any.
+    /// Waits until changes made through the other mount are visible there.
     fn mount(&mut self, names: &[&str]) -> Option<usize> {
         if self.is_strict {
             return Some(self.rng.random_range(0..2));
