@@ -137,7 +137,8 @@ impl Loads<'_> {
     /// Runs one worker for each set of objects.
     async fn transfer(
         &self,
-        (side, is_put): (Side, bool),
+        side: Side,
+        is_put: bool,
         sets: &[Objects],
         numbers: impl Iterator<Item = u64> + Clone + Send + 'static,
         plan: &LoadPlan,
@@ -155,7 +156,7 @@ impl Loads<'_> {
         let (mib, plan) = (self.job.mib, LoadPlan::to_the_end(1));
         let large = [Objects { prefix: "work/large-".into(), block: noise(WRITE_BYTES_MAX, 0), blocks: mib }];
         let path = self.path(&large[0].key(0));
-        let once = async |side, is_put| self.transfer((side, is_put), &large, 0..1, &plan).await;
+        let once = async |side, is_put| self.transfer(side, is_put, &large, 0..1, &plan).await;
         // A replaced object would keep its space for a while.
         let free = async || self.bucket.client().truncate(&path, 0).await;
         let put = async |side| {
@@ -172,7 +173,7 @@ impl Loads<'_> {
         let group = format!("get an object of {mib} MiB; the library reads stores on this machine directly");
         let gets = self.compare(&group, WITH_LIBRARY, Row::mbs, get).await?;
         let remote = Loads { bucket: remote, ..self.clone() };
-        let get = async |side| remote.transfer((side, false), &large, 0..1, &plan).await;
+        let get = async |side| remote.transfer(side, false, &large, 0..1, &plan).await;
         let group =
             format!("get an object of {mib} MiB; the library reads over the network, as S3 clients do");
         let remote_gets = self.compare(&group, WITH_REMOTE, Row::mbs, get).await?;
@@ -192,11 +193,11 @@ impl Loads<'_> {
             (0..u64::from(clients)).map(set).collect::<Vec<_>>()
         };
         let group = |verb| format!("{verb} objects of {SMALL_BYTES} B, {clients} at a time");
-        let put = async |side| self.transfer((side, true), &new_sets(), 0..u64::MAX, self.plan).await;
+        let put = async |side| self.transfer(side, true, &new_sets(), 0..u64::MAX, self.plan).await;
         let puts = self.compare(&group("put"), WITH_LIBRARY, Row::ops, put).await?;
         let sets = new_sets();
-        self.transfer((Side::Measured, true), &sets, 0..SMALL_READ, &LoadPlan::to_the_end(clients)).await?;
-        let get = async |side| self.transfer((side, false), &sets, (0..SMALL_READ).cycle(), self.plan).await;
+        self.transfer(Side::Measured, true, &sets, 0..SMALL_READ, &LoadPlan::to_the_end(clients)).await?;
+        let get = async |side| self.transfer(side, false, &sets, (0..SMALL_READ).cycle(), self.plan).await;
         let gets = self.compare(&group("get"), WITH_LIBRARY, Row::ops, get).await?;
         Ok([puts, gets].concat())
     }

@@ -54,7 +54,7 @@ const STOP_WITHIN: Duration = Duration::from_secs(15);
 #[derive(Clone, Debug)]
 pub struct Spec {
     /// 1, 3 or 5.
-pub masters: u32,
+    pub masters: u32,
     pub chunkservers: u32,
     /// Number of racks, over which the chunkservers are spread in turn. With 0, the address of this host is
     /// the rack of all.

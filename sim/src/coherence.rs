@@ -157,7 +157,8 @@ impl World {
     /// changes in `own`, which ran concurrently on the same machine.
     fn check<T: PartialEq + Debug>(
         &self,
-        (first, own): (usize, &BTreeSet<usize>),
+        first: usize,
+        own: &BTreeSet<usize>,
         read: &T,
         at: impl Fn(&Metadata) -> T,
         what: impl Fn() -> String,
@@ -185,20 +186,21 @@ impl World {
         &self,
         call: Call,
         own: &BTreeSet<usize>,
-        place: (FileId, &[u8]),
+        directory: FileId,
+        name: &[u8],
         inode: Option<FileId>,
         by: &str,
     ) {
-        let path = entry_path(place.0, place.1);
+        let path = entry_path(directory, name);
         let at = |state: &Metadata| state.stat(&path).ok().map(|attr| attr.file);
         let what = || format!("{by} looks up {}", String::from_utf8_lossy(&path));
-        self.check((call.seen, own), &inode, at, what);
+        self.check(call.seen, own, &inode, at, what);
     }
 
     fn check_attr(&self, call: Call, own: &BTreeSet<usize>, inode: FileId, attr: Option<&Attr>, by: &str) {
         let path = inode_path(inode);
         let what = || format!("{by} reads attributes of {inode}");
-        self.check((call.seen, own), &attr.cloned(), |state| state.stat(&path).ok(), what);
+        self.check(call.seen, own, &attr.cloned(), |state| state.stat(&path).ok(), what);
     }
 }
 

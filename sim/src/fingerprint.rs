@@ -20,8 +20,8 @@ impl Fingerprint {
     pub fn add(&mut self, store: usize, output: &Output) {
         self.0.write_usize(store);
         match output {
-            Output::Peer { to, msg, data } => self.message((to.0.into(), 0), &encode(msg), data),
-            Output::Reply { conn, request, msg, data } => self.message((*conn, *request), &encode(msg), data),
+            Output::Peer { to, msg, data } => self.message(to.0.into(), 0, &encode(msg), data),
+            Output::Reply { conn, request, msg, data } => self.message(*conn, *request, &encode(msg), data),
             Output::Disk(DiskOp { token, file, kind: DiskKind::Write { offset, data, durable } }) => {
                 self.numbers(&(token, file, offset, durable));
                 self.0.write(data);
@@ -30,8 +30,8 @@ impl Fingerprint {
         }
     }
 
-    fn message(&mut self, to: (u64, u64), encoded: &[u8], data: &[bytes::Bytes]) {
-        self.numbers(&to);
+    fn message(&mut self, to: u64, request: u64, encoded: &[u8], data: &[bytes::Bytes]) {
+        self.numbers(&(to, request));
         self.0.write(encoded);
         data.iter().for_each(|part| self.0.write(part));
     }

@@ -332,9 +332,8 @@ pub struct World {
     truncations: Vec<truncations::Truncation>,
     damages: Vec<damage::DamagedBlock>,
     fencing: fences::Fencing,
-    /// Reads in progress: offset, expected byte, chunk, and replica. The byte was acknowledged before the
-    /// read began.
-    reads: BTreeMap<u64, (u64, u8, ChunkHandle, StoreId)>,
+    /// Reads in progress, by connection.
+    reads: BTreeMap<u64, clients::PendingRead>,
     range_reads: BTreeMap<u64, range_reads::RangeRead>,
     next_read: u64,
     /// Requests for the place of data on disk: chunk and first byte.
@@ -368,14 +367,14 @@ const DRIFT_PPM: i64 = 20_000;
 /// slow ones in nanoseconds. They are longer than a primary waits for a joining replica.
 const SLOW: f64 = 0.003;
 const SLOW_READ: f64 = 0.02;
-const SLOW_DISK: (u64, u64) = (100_000_000, 800_000_000);
-const SLOW_MASTERS: (u64, u64) = (300_000_000, 1_500_000_000);
+const SLOW_DISK: Range<u64> = 100_000_000..800_000_000;
+const SLOW_MASTERS: Range<u64> = 300_000_000..1_500_000_000;
 /// Length of a log segment with `Options::rough_disks`.
 const SHORT_SEGMENT_BYTES: u64 = 256 * 1024;
 /// Delay of data on a busy link, in nanoseconds.
-const BUSY_LINK: (u64, u64) = (150_000_000, 350_000_000);
+const BUSY_LINK: Range<u64> = 150_000_000..350_000_000;
 /// Delay of late messages, in nanoseconds. Leases can end in this time.
-const LATE_BY: (u64, u64) = (10_000_000, 4_000_000_000);
+const LATE_BY: Range<u64> = 10_000_000..4_000_000_000;
 /// Probability that an answer to a write is lost, and that the client then waits long before it retries.
 const ANSWERS_LOST: f64 = 0.1;
 const LONG_THOUGHTS: f64 = 0.3;
@@ -561,7 +560,7 @@ impl World {
         if self.plan.options.busy
             && matches!(&input, Input::Peer { msg, data, .. } if !data.is_empty() && was_asked_for(msg))
         {
-            at = at + Span(self.rng.random_range(BUSY_LINK.0..BUSY_LINK.1));
+            at = at + Span(self.rng.random_range(BUSY_LINK));
         }
         let last = self.last_arrival.get(&(from, to, bulk)).copied().unwrap_or(Time(0));
         at = at.max(last + Span(1));
@@ -749,8 +748,8 @@ impl World {
                 let read = matches!(op.kind, DiskKind::Read { .. });
                 let slow = self.rng.random_bool(if read { SLOW_READ } else { SLOW });
                 let doubled = self.plan.options.slow_disks;
-                let delay = if slow { SLOW_DISK } else { (30_000 << doubled, 900_000 << doubled) };
-                let delay = Span(self.rng.random_range(delay.0..delay.1));
+                let delay = if slow { SLOW_DISK } else { (30_000 << doubled)..(900_000 << doubled) };
+                let delay = Span(self.rng.random_range(delay));
                 self.at(self.now + delay, Event::Disk { store: n, life, op });
             }
             Output::Peer { to, msg, data } => {
@@ -798,8 +797,8 @@ impl World {
                     return;
                 }
                 let slow = self.rng.random_bool(SLOW);
-                let delay = if slow { SLOW_MASTERS } else { (200_000, 2_000_000) };
-                let at = self.now + Span(self.rng.random_range(delay.0..delay.1));
+                let delay = if slow { SLOW_MASTERS } else { 200_000..2_000_000 };
+                let at = self.now + Span(self.rng.random_range(delay));
                 let session = self.servers[n].session;
                 self.at(at, Event::Ask { store: n, life, session, ask, since: self.now });
             }

@@ -154,8 +154,8 @@ impl World {
     /// Sleeps between two polls of a condition, for longer during a long hang of the stores.
     async fn look_again(&self, ms: u64) {
         let hangs_long = self.plan.hangs(self.tasks.now())
-            && self.tasks.now().since(self.plan.hang.0) > SHORT_HANG
-            && self.plan.hang.1.since(self.tasks.now()) > SHORT_HANG;
+            && self.tasks.now().since(self.plan.hang.start) > SHORT_HANG
+            && self.plan.hang.end.since(self.tasks.now()) > SHORT_HANG;
         self.tasks.sleep_ms(if hangs_long { 20 * ms.max(1) } else { ms }).await;
     }
 

@@ -60,12 +60,17 @@ fn run_chunks(
     run_told(chunks, writes, None, member)
 }
 
-/// Like `run_chunks`. At the given time, in milliseconds, a client comes with a newer configuration of a
-/// chunk, which the masters then have, too.
+/// At `at_ms`, a client comes with a newer configuration of a chunk, which the masters then have, too.
+struct Reconfiguration {
+    at_ms: u64,
+    config: ChunkConfig,
+}
+
+/// Like `run_chunks`, with an optional change of a chunk's configuration.
 fn run_told(
     chunks: u64,
     writes: u64,
-    told: Option<(u64, ChunkConfig)>,
+    reconfiguration: Option<Reconfiguration>,
     mut member: impl FnMut(StoreId, Peer) -> Option<Peer>,
 ) -> (Vec<(u64, StoreId)>, usize) {
     let config = small_store(77, 1);
@@ -75,13 +80,14 @@ fn run_told(
     let lease = HeartbeatAnswer::extending(SessionId(1), now, u64::MAX, ChunkHandle(0));
     inputs.push(Input::HeartbeatAnswered(lease));
     let (mut accused_of, mut written, mut seq) = (vec![], 0, 0);
-    let (mut to_come, mut known) = (told, None);
+    let (mut to_come, mut known) = (reconfiguration, None);
     while now < Time(Span::from_ms(SPAN_MS).0) {
         if seq < writes && seq * 30 < now.0 / 1_000_000 {
             seq += 1;
             inputs.push(write(seq, ChunkHandle(1 + seq % chunks)));
         }
-        if let Some((_, config)) = to_come.take_if(|(at, _)| now.0 / 1_000_000 >= *at) {
+        if let Some(Reconfiguration { config, .. }) = to_come.take_if(|next| now.0 / 1_000_000 >= next.at_ms)
+        {
             inputs.push(stat(&config));
             known = Some(config);
         }
@@ -225,9 +231,9 @@ fn a_write_is_repeated_until_the_replica_has_space() {
 fn a_new_epoch_without_an_answer_is_sent_again_soon() {
     let handle = ChunkHandle(1);
     let next = config(handle, Epoch::first(0).next());
-    let told = Some((SPAN_MS / 2, next));
+    let reconfiguration = Some(Reconfiguration { at_ms: SPAN_MS / 2, config: next });
     let mut asked = 0;
-    let (accused, _) = run_told(2, ALWAYS, told, |to, msg| {
+    let (accused, _) = run_told(2, ALWAYS, reconfiguration, |to, msg| {
         asked += u64::from(to == MEMBERS[1] && matches!(msg, Peer::NewEpoch { .. }));
         acknowledged(msg)
     });

@@ -100,13 +100,13 @@ impl Connection {
 
     /// Puts an object that consists of `count` times this block.
     pub async fn put(&mut self, key: &str, block: &Bytes, count: u64) -> anyhow::Result<()> {
-        let answer = self.send(Method::PUT, key, "", (block.clone(), count)).await?;
+        let answer = self.send(Method::PUT, key, "", block.clone(), count).await?;
         text_of(answer).await.map(drop)
     }
 
     /// Reads an object, and returns its length.
     pub async fn get(&mut self, key: &str) -> anyhow::Result<u64> {
-        let (mut answer, mut length) = (self.send(Method::GET, key, "", Default::default()).await?, 0);
+        let (mut answer, mut length) = (self.send(Method::GET, key, "", Bytes::new(), 0).await?, 0);
         while let Some(frame) = timeout(SILENCE_MAX, answer.frame()).await.context("the gateway is silent")? {
             length += frame?.data_ref().map_or(0, |data| data.len() as u64);
         }
@@ -126,7 +126,7 @@ impl Connection {
             token.unwrap_or_default(),
             utf8_percent_encode(prefix, RESERVED)
         );
-        let page = text_of(self.send(Method::GET, "", &query, Default::default()).await?).await?;
+        let page = text_of(self.send(Method::GET, "", &query, Bytes::new(), 0).await?).await?;
         Ok((elements(&page, "Key")?, elements(&page, "NextContinuationToken")?.pop()))
     }
 
@@ -136,7 +136,8 @@ impl Connection {
         method: Method,
         key: &str,
         query: &str,
-        (block, count): (Bytes, u64),
+        block: Bytes,
+        count: u64,
     ) -> anyhow::Result<Incoming> {
         let path = format!("/{}/{key}", self.bucket);
         let time = DateTime::<Utc>::from(SystemTime::now()).format("%Y%m%dT%H%M%SZ").to_string();

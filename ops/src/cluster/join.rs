@@ -97,7 +97,7 @@ impl Joining {
     pub fn finish(self, spec: &Spec, admitted: &Admitted, binary: &Path) -> anyhow::Result<()> {
         let mut masters = admitted.client.masters.clone();
         if let Some((id, credential)) = &admitted.master {
-            let listen = make_master(&self.dir, spec, (*id, credential), binary)?;
+            let listen = make_master(&self.dir, spec, *id, credential, binary)?;
             masters.retain(|addr| *addr != listen);
             masters.insert(0, listen);
         }
@@ -115,7 +115,8 @@ impl Joining {
 fn make_master(
     dir: &Path,
     spec: &Spec,
-    (id, credential): (u64, &ClientFile),
+    id: u64,
+    credential: &ClientFile,
     binary: &Path,
 ) -> anyhow::Result<String> {
     let listen = spec.ports.of_masters(spec.bind, 1)?.remove(0);
@@ -135,7 +136,7 @@ pub fn add_master(
     let _lock = lock(dir)?;
     let file = dir.join(NEW_MASTER);
     let (id, credential) = admit(&file)?;
-    make_master(&dir.canonicalize()?, spec, (id, &credential), binary)?;
+    make_master(&dir.canonicalize()?, spec, id, &credential, binary)?;
     std::fs::remove_file(&file).with_context(|| format!("remove {}", file.display()))
 }
 

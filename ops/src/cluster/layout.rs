@@ -193,7 +193,7 @@ pub(super) fn make_joined_chunkserver(
 
 /// The line of a new server's configuration with the address of its metrics.
 fn http_line(dir: &Path, spec: &Spec, name: &str, net: Option<&Net>) -> anyhow::Result<String> {
-    Ok(format!("http = \"{}\"\n", spec.ports.of_http(spec.bind, dir, (name, net))?))
+    Ok(format!("http = \"{}\"\n", spec.ports.of_http(spec.bind, dir, name, net)?))
 }
 
 fn master_config(spec: &Spec, client: &ClientFile, id: u32) -> String {

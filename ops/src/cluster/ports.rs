@@ -77,7 +77,8 @@ impl Ports {
         self,
         bind: IpAddr,
         dir: &Path,
-        (name, net): (&str, Option<&Net>),
+        name: &str,
+        net: Option<&Net>,
     ) -> anyhow::Result<SocketAddr> {
         if let Some(net) = net {
             return Ok(SocketAddr::new(net.addr(name), HTTP.start));
@@ -159,13 +160,13 @@ mod tests {
     fn each_server_has_another_port_for_its_metrics() {
         let (bind, dir) = (own(), tempfile::tempdir().unwrap());
         for (name, port) in [("m1", 7200), ("cs1", 7201), ("cs2", 7202)] {
-            let addr = Ports::Fixed.of_http(bind, dir.path(), (name, None)).unwrap();
+            let addr = Ports::Fixed.of_http(bind, dir.path(), name, None).unwrap();
             assert_eq!(addr, SocketAddr::new(bind, port));
             std::fs::create_dir(dir.path().join(name)).unwrap();
             std::fs::write(dir.path().join(name).join("config.toml"), format!("http = \"{addr}\"\n"))
                 .unwrap();
         }
-        let any = Ports::Any.of_http(bind, dir.path(), ("cs3", None)).unwrap();
+        let any = Ports::Any.of_http(bind, dir.path(), "cs3", None).unwrap();
         assert!(any.port() != 0 && !(7200..7203).contains(&any.port()));
     }
 

@@ -34,7 +34,8 @@ fn bytes(n: u64) -> Vec<u8> {
 /// Runs `work` for the number of each file, with several clients.
 pub(super) async fn with_each<F>(
     config: &Config,
-    (files, clients): (u64, u64),
+    files: u64,
+    clients: u64,
     work: impl Fn(Client, u64) -> F + Copy + Send + 'static,
 ) -> anyhow::Result<()>
 where
@@ -70,7 +71,7 @@ pub(super) async fn make_files(
         let (path, bytes) = what(n);
         Ok(client.create_with(&path, &bytes).await.map(drop)?)
     };
-    with_each(config, (files, MAKERS), make).await
+    with_each(config, files, MAKERS, make).await
 }
 
 /// Creates files one after another until it is stopped. Returns the longest wait.

@@ -239,8 +239,7 @@ pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Resu
         for (blow, kinds) in FAULTS {
             let mount = DrillMount::new(setup.home, "mnt", &cluster, setup.binary, &[])?;
             let second = DrillMount::new(setup.home, "second", &cluster, setup.binary, &[])?;
-            let points = (&*mount.point, &*second.point);
-            let done = one(&mut cluster, points, round, blow, kinds, outcome).await;
+            let done = one(&mut cluster, &mount.point, &second.point, round, blow, kinds, outcome).await;
             done.with_context(|| format!("round {round}: {blow}"))?;
             mount.end()?;
             second.end()?;
@@ -251,7 +250,8 @@ pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Resu
 
 async fn one(
     cluster: &mut Cluster,
-    (point, second): (&Path, &Path),
+    point: &Path,
+    second: &Path,
     round: u32,
     blow: &str,
     kinds: [&'static str; 3],

@@ -62,7 +62,7 @@ async fn fill(config: &Config, tree: &'static str) -> anyhow::Result<()> {
     for n in 0..FILES.div_ceil(DIRECTORY) {
         client.mkdir(&format!("{tree}/{n}").into_bytes(), true, 0o755).await?;
     }
-    with_each(config, (FILES, WORKERS), move |client, n| async move {
+    with_each(config, FILES, WORKERS, move |client, n| async move {
         Ok(client.create_with(&path(tree, n), &bytes(n)).await?)
     })
     .await
@@ -194,7 +194,7 @@ async fn one(cluster: &mut Cluster, outcome: &mut Outcome) -> anyhow::Result<()>
 
     let changing = tokio::spawn({
         let config = config.clone();
-        async move { with_each(&config, (FILES, WORKERS), change).await }
+        async move { with_each(&config, FILES, WORKERS, change).await }
     });
     tokio::time::sleep(Duration::from_millis(1500)).await;
     kill_and_report(cluster, "cs2").await?;
@@ -205,7 +205,7 @@ async fn one(cluster: &mut Cluster, outcome: &mut Outcome) -> anyhow::Result<()>
     changing.await?.context("change the tree")?;
     wait_until_repaired(&client).await?;
     let changed = used(&client).await?;
-    with_each(&config, (FILES, WORKERS), verify).await.context("verify the snapshot")?;
+    with_each(&config, FILES, WORKERS, verify).await.context("verify the snapshot")?;
     outcome.count("files verified, in the snapshot and out of it", FILES);
 
     client.delete_snapshot(b"/tree", b"before").await?;
@@ -223,7 +223,7 @@ async fn one(cluster: &mut Cluster, outcome: &mut Outcome) -> anyhow::Result<()>
         emptied.as_secs()
     ));
     fill(&config, "/storm").await.context("storm")?;
-    with_each(&config, (FILES, WORKERS), |client, n| async move {
+    with_each(&config, FILES, WORKERS, |client, n| async move {
         Ok(client.unlink(&path("/storm", n), false).await?)
     })
     .await?;

@@ -162,7 +162,8 @@ impl World {
     pub async fn change(
         self: Rc<Self>,
         by: Option<Author>,
-        (request, lowest): (RequestId, u64),
+        request: RequestId,
+        lowest: u64,
         mutation: Mutation,
     ) -> Option<Changed> {
         let began = self.tasks.now();

@@ -116,7 +116,8 @@ impl Mount {
     // --- requests of the kernel ------------------------------------------------------------------
 
     /// Looks up a name in the mount's cache. `None` is a miss, and `Some(None)` a negative entry.
-    fn cached(&self, (directory, name): &NameIn) -> Option<Option<Known>> {
+    fn cached(&self, place: &NameIn) -> Option<Option<Known>> {
+        let (directory, name) = place;
         let (names, now) = (&mut *self.names.borrow_mut(), self.now());
         match names.look_up(now, *directory, name) {
             Leads::To(inode) => names.attr(now, inode).cloned().map(Some),
@@ -133,7 +134,7 @@ impl Mount {
                     mount.world.count(|done| done.by_mount += 1);
                     known
                 }
-                None => mount.ask((place.0, Some(&place.1))).await,
+                None => mount.fetch(place.0, Some(&place.1)).await,
             };
             let times = mount.deliver(Some(&place), known.as_ref()).await;
             (known.map(|known| known.attr), times)
@@ -149,7 +150,7 @@ impl Mount {
     }
 
     /// Looks up a name or inode at the masters, retrying until they reply.
-    async fn ask(&self, (directory, name): (FileId, Option<&[u8]>)) -> Option<Known> {
+    async fn fetch(&self, directory: FileId, name: Option<&[u8]>) -> Option<Known> {
         let path = name.map_or_else(|| inode_path(directory), |name| entry_path(directory, name));
         loop {
             let asked = self.names.borrow_mut().ask(self.now());
@@ -172,7 +173,7 @@ impl Mount {
                     mount.world.count(|done| done.by_mount += 1);
                     Some(known)
                 }
-                None => mount.ask((inode, None)).await,
+                None => mount.fetch(inode, None).await,
             };
             let times = mount.deliver(None, known.as_ref()).await;
             (known.map(|known| known.attr), times)
@@ -184,7 +185,8 @@ impl Mount {
     pub async fn change(
         self: &Rc<Self>,
         mutation: Mutation,
-        (names, inodes): (Vec<NameIn>, Vec<FileId>),
+        names: Vec<NameIn>,
+        inodes: Vec<FileId>,
         then: Then,
     ) -> Option<(MasterReply, KernelTimes)> {
         let mount = self.clone();
@@ -198,7 +200,7 @@ impl Mount {
             let mut changed = None;
             while changed.is_none() && mount.world.tasks.now() < limit {
                 let lowest = mount.requests.borrow().ticket(request).lowest;
-                let send = |world: Rc<World>| world.change(Some(author), (request, lowest), mutation.clone());
+                let send = |world: Rc<World>| world.change(Some(author), request, lowest, mutation.clone());
                 changed = mount.world.ask(ATTEMPT, send).await;
                 if changed.is_none() {
                     mount.world.tasks.sleep_ms(20).await;

@@ -116,7 +116,7 @@ impl Commands {
 
     async fn change(&mut self, mutation: Mutation) -> Option<MasterReply> {
         let request = self.requests.begin();
-        let change = |world: Rc<World>| world.change(None, (request, request.seq), mutation.clone());
+        let change = |world: Rc<World>| world.change(None, request, request.seq, mutation.clone());
         let done = self.world.ask(Span::from_ms(2000), change).await;
         self.requests.end(request);
         let reply = done?.reply;
@@ -273,7 +273,7 @@ impl Program {
         };
         world.count(|done| done.reads += 1);
         let by = format!("mount {}", mount.process);
-        world.check_name(call, &mount.own_since(call.began), (place.0, &place.1), inode, &by);
+        world.check_name(call, &mount.own_since(call.began), place.0, &place.1, inode, &by);
         inode
     }
 
@@ -284,7 +284,7 @@ impl Program {
         let (own, by) = (mount.own_since(call.began), format!("the listing of mount {}", mount.process));
         for name in NAMES {
             let inode = entries.iter().find(|(listed, _)| listed == name).map(|(_, known)| known.attr.file);
-            mount.world.check_name(call, &own, (directory, name), inode, &by);
+            mount.world.check_name(call, &own, directory, name, inode, &by);
         }
     }
 
@@ -341,7 +341,7 @@ impl Program {
     ) -> Option<(MasterReply, KernelTimes)> {
         let (mount, world) = (&self.mount, &self.mount.world);
         let directories: Vec<FileId> = names.iter().map(|(directory, _)| *directory).collect();
-        let answer = mount.change(mutation, (names, inodes.clone()), then).await;
+        let answer = mount.change(mutation, names, inodes.clone(), then).await;
         // Like Linux, invalidate the attributes of all inodes that the change touches.
         for inode in directories.into_iter().chain(inodes) {
             mount.kernel.drop_attr(world, inode);

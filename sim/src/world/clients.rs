@@ -20,6 +20,14 @@ const ASKS_FOR: Span = Span::from_ms(1000);
 /// Overwrites begin below this offset. The range is small, so that most bytes are overwritten many times.
 const OVERWRITTEN: u64 = 100_000;
 
+/// A read of one byte whose write was acknowledged before the read began.
+pub(super) struct PendingRead {
+    at: u64,
+    byte: u8,
+    handle: ChunkHandle,
+    member: StoreId,
+}
+
 impl World {
     pub(super) fn client(&mut self, c: usize) {
         const PATIENCE: Span = Span::from_ms(80);
@@ -150,7 +158,7 @@ impl World {
         let input = Input::Client { conn: c as u64, request, epoch, snapshot, msg, data };
         if self.plan.options.late_writes && self.rng.random_bool(LATE) {
             // The connection was blocked. In the meantime, the client has repeated the request and continued.
-            let late = Span(self.rng.random_range(LATE_BY.0..LATE_BY.1));
+            let late = Span(self.rng.random_range(LATE_BY));
             return self.at(self.now + late, Event::Step { store: n, life, input: Box::new(input) });
         }
         self.later(Event::Step { store: n, life, input: Box::new(input) });
@@ -289,7 +297,7 @@ impl World {
         let config = self.remembered[n].clone();
         let member = config.members[self.rng.random_range(0..config.members.len())];
         self.next_read += 1;
-        self.reads.insert(self.next_read, (at, byte, handle, member));
+        self.reads.insert(self.next_read, PendingRead { at, byte, handle, member });
         let conn = self.next_read;
         let msg = ClientChunk::Read { handle, offset: at, len: 1, stale: false };
         let input =
@@ -298,7 +306,7 @@ impl World {
     }
 
     pub(super) fn on_read_reply(&mut self, conn: u64, msg: ClientChunkReply, data: Vec<Bytes>) {
-        let Some((at, byte, handle, member)) = self.reads.remove(&conn) else { return };
+        let Some(PendingRead { at, byte, handle, member }) = self.reads.remove(&conn) else { return };
         if self.length_in_file(handle, self.now) <= at {
             return;
         }

@@ -9,6 +9,7 @@ use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::wire::client_master::{MasterReply, Mutation};
 use common::{ChunkHandle, Span, Time};
 use rand::RngExt;
+use std::ops::Range;
 
 /// A clone operation. Each uses a connection of its own.
 #[derive(Clone, Debug)]
@@ -38,7 +39,7 @@ const ANSWERS_LOST: f64 = 0.4;
 /// Probability that a clone is made from a snapshot, in scenarios with truncations and snapshots.
 const OF_SNAPSHOTS: f64 = 0.4;
 /// Time after which a client gives up, in milliseconds.
-const PATIENCE: (u64, u64) = (20, 4000);
+const PATIENCE: Range<u64> = 20..4000;
 /// Number of bytes that are written to a clone at the end.
 const WRITTEN: usize = 9000;
 
@@ -68,11 +69,11 @@ impl World {
         let (conn, epoch, data) = (CLONERS + number, of.epoch, Bytes::new());
         let input = Input::Client { conn, request: number, epoch, snapshot: 0, msg, data };
         if self.rng.random_bool(SENT_TWICE) {
-            let late = Span::from_ms(self.rng.random_range(0..PATIENCE.1));
+            let late = Span::from_ms(self.rng.random_range(0..PATIENCE.end));
             self.at(self.now + late, Event::Step { store: n, life, input: Box::new(input.clone()) });
         }
         self.later(Event::Step { store: n, life, input: Box::new(input) });
-        let patience = Span::from_ms(self.rng.random_range(PATIENCE.0..PATIENCE.1));
+        let patience = Span::from_ms(self.rng.random_range(PATIENCE));
         self.at(self.now + patience, Event::CloneOver { number });
     }
 
@@ -97,7 +98,7 @@ impl World {
     pub(super) fn give_up_clone(&mut self, number: u64) {
         match self.masters_lead() {
             true => self.end_clone(number, None),
-            false => self.at(self.now + Span::from_ms(PATIENCE.0), Event::CloneOver { number }),
+            false => self.at(self.now + Span::from_ms(PATIENCE.start), Event::CloneOver { number }),
         }
     }
 

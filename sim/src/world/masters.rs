@@ -229,7 +229,7 @@ impl World {
         }
         let answer = |input| Event::Step { store: n, life, input: Box::new(input) };
         if self.plan.options.late_answers && self.rng.random_bool(ANSWERS_LATE) {
-            let late = self.now + Span(self.rng.random_range(LATE_BY.0..LATE_BY.1));
+            let late = self.now + Span(self.rng.random_range(LATE_BY));
             return match late.since(since) > ASK_LIMIT {
                 true => self.at(since + ASK_LIMIT, answer(ask.unanswered())),
                 false => self.at(late, answer(input)),

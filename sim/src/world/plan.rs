@@ -168,15 +168,9 @@ pub enum FaultKind {
         back_ms: u64,
     },
     /// A process is paused.
-    Pause {
-        store: usize,
-        ms: u64,
-    },
+    Pause { store: usize, ms: u64 },
     /// A disk hangs, and completes no operation.
-    Hang {
-        store: usize,
-        ms: u64,
-    },
+    Hang { store: usize, ms: u64 },
     /// Messages from one store to another do not arrive.
     Cut {
         from: usize,
@@ -186,10 +180,7 @@ pub enum FaultKind {
         breaks: bool,
     },
     /// A store is cut off from the masters.
-    Deaf {
-        store: usize,
-        ms: u64,
-    },
+    Deaf { store: usize, ms: u64 },
     /// A store is cut off from the masters and all other stores, but not from clients.
     Island {
         store: usize,
@@ -198,9 +189,7 @@ pub enum FaultKind {
         breaks: bool,
     },
     /// The masters have no leader. The next leader starts without any heartbeats.
-    Election {
-        ms: u64,
-    },
+    Election { ms: u64 },
     /// All masters are lost, and a new master recovers from an earlier state.
     LoseMasters {
         /// The age of the recovered state in milliseconds.
@@ -248,9 +237,7 @@ pub enum FaultKind {
         chunk: usize,
     },
     /// A store begins a checkpoint.
-    Checkpoint {
-        store: usize,
-    },
+    Checkpoint { store: usize },
     /// A bit of a chunk's data changes on a disk. For each chunk it is always the same disk, so that the other replicas
     /// have good copies of all data.
     Damage {

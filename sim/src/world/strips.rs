@@ -141,7 +141,7 @@ impl World {
         if !self.rng.random_bool(slow) {
             return false;
         }
-        let delay = self.rng.random_range(SLOW_MASTERS.0..SLOW_MASTERS.1);
+        let delay = self.rng.random_range(SLOW_MASTERS);
         let at = self.now + Span(delay);
         let (life, session) = (self.servers[n].life, self.servers[n].session);
         if self.rng.random_bool(GIVEN_UP) {

@@ -42,13 +42,21 @@ pub(super) struct Truncation {
     purpose: Purpose,
     /// The configuration that the client knows.
     config: ChunkConfig,
-    /// How much of the chunk remains, when the masters truncated the file, and the last snapshot at that
-    /// time.
-    cut: Option<(u64, Time, u64)>,
+    /// Set once the masters have truncated the file.
+    cut: Option<AppliedTruncation>,
     /// When the primary learned of the truncation.
     primary_knew_at: Option<Time>,
     /// Whether the client has finished or given up.
     over: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct AppliedTruncation {
+    /// Bytes of the chunk that remain in the file.
+    length: u64,
+    at: Time,
+    /// The latest snapshot at the time of the truncation.
+    snapshot: u64,
 }
 
 impl World {
@@ -117,7 +125,7 @@ impl World {
         let (handle, epoch, primary) = (*handle, config.epoch, config.primary);
         let (msg, snapshot) = match cut {
             None => (ClientChunk::Seal { handle }, 0),
-            Some((length, _, snapshot)) => {
+            Some(AppliedTruncation { length, snapshot, .. }) => {
                 (ClientChunk::Truncated { handle, within: *length > 0 }, *snapshot)
             }
         };
@@ -136,7 +144,7 @@ impl World {
         if self.masters_lead() {
             match self.is_deleted(handle) {
                 true if cut.is_none() => return self.end_truncation(number),
-                _ if cut.is_some_and(|(_, at, _)| self.now.since(at) >= GONE) => {
+                _ if cut.is_some_and(|cut| self.now.since(cut.at) >= GONE) => {
                     return self.primary_is_told(number);
                 }
                 true => {}
@@ -197,7 +205,7 @@ impl World {
         let handle = self.truncations[number].handle;
         let snapshot = self.masters.state.last_snapshot();
         self.trace.push(format!("{} truncation {number} of {handle} leaves {length}", self.now.0));
-        self.truncations[number].cut = Some((length, self.now, snapshot));
+        self.truncations[number].cut = Some(AppliedTruncation { length, at: self.now, snapshot });
         if self.rng.random_bool(DIE) {
             // The masters inform the primary. At this time it knows of the truncation, or has lost its lease.
             self.truncations[number].primary_knew_at = Some(self.now + Span::from_ms(SESSION_MS));
@@ -229,13 +237,13 @@ impl World {
     /// truncated.
     pub(super) fn length_in_file(&self, handle: ChunkHandle, then: Time) -> u64 {
         let cuts = self.truncations.iter().filter(|t| t.handle == handle).filter_map(|t| t.cut);
-        cuts.filter(|(_, at, _)| *at <= then).map(|(length, ..)| length).min().unwrap_or(u64::MAX)
+        cuts.filter(|cut| cut.at <= then).map(|cut| cut.length).min().unwrap_or(u64::MAX)
     }
 
     /// All values of `length_in_file` between two moments.
     pub(super) fn lengths_in_file(&self, handle: ChunkHandle, since: Time, until: Time) -> Vec<u64> {
         let cuts = self.truncations.iter().filter(|t| t.handle == handle).filter_map(|t| t.cut);
-        let between = cuts.map(|(_, at, _)| at).filter(|at| (since..=until).contains(at));
+        let between = cuts.map(|cut| cut.at).filter(|at| (since..=until).contains(at));
         std::iter::once(since).chain(between).map(|at| self.length_in_file(handle, at)).collect()
     }
 
@@ -249,7 +257,7 @@ impl World {
     pub(super) fn check_not_behind(&self, acked: &AckedWrite) {
         let all = self.truncations.iter().enumerate();
         for (number, t) in all.filter(|(_, t)| t.handle == acked.handle) {
-            let Some((length, ..)) =
+            let Some(AppliedTruncation { length, .. }) =
                 t.cut.filter(|_| t.primary_knew_at.is_some_and(|told| told < acked.begun_at))
             else {
                 continue;

@@ -2,6 +2,7 @@
 
 use super::scheduler::Scheduler;
 use common::{Span, Time};
+use std::ops::Range;
 
 /// Programs begin no operation after this time, unless stores hang for longer.
 const WORK: Time = Time(12_000_000_000);
@@ -21,7 +22,7 @@ pub struct Plan {
     /// Whether the masters are of an earlier build, which answers a mount however late it returns a directory.
     pub renews_always: bool,
     /// The period in which stores accept no data.
-    pub hang: (Time, Time),
+    pub hang: Range<Time>,
     /// Programs begin no operation after this time.
     pub work: Time,
 }
@@ -38,7 +39,7 @@ impl Plan {
             6..15 => tasks.random(5..30),
             _ => 0,
         };
-        let hang = (begin, begin + Span::from_ms(seconds * 1000));
+        let end = begin + Span::from_ms(seconds * 1000);
         Plan {
             crashes: if harsh { 1.0 } else { 0.3 },
             slow_stores: if harsh { 0.3 } else { 0.05 },
@@ -46,17 +47,17 @@ impl Plan {
             forgets: tasks.chance(0.25),
             suspends: tasks.chance(0.5),
             renews_always: tasks.chance(0.5),
-            hang,
-            work: WORK.max(if seconds > 0 { hang.1 + Span::from_ms(3000) } else { WORK }),
+            hang: begin..end,
+            work: WORK.max(if seconds > 0 { end + Span::from_ms(3000) } else { WORK }),
         }
     }
 
     pub fn hangs(&self, now: Time) -> bool {
-        (self.hang.0..self.hang.1).contains(&now)
+        self.hang.contains(&now)
     }
 
     /// The duration of the stores' hang, by which all timeouts are extended.
     pub fn delay(&self) -> Span {
-        self.hang.1.since(self.hang.0)
+        self.hang.end.since(self.hang.start)
     }
 }
