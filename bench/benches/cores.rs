@@ -118,14 +118,14 @@ fn codec(c: &mut Criterion) {
 }
 
 /// A store whose chunks have one replica, with its files in memory.
-struct One {
+struct SingleStore {
     node: Node,
     files: BTreeMap<chunkserver_core::io::FileRef, Vec<u8>>,
     seq: u64,
 }
 
-impl One {
-    fn new() -> One {
+impl SingleStore {
+    fn new() -> SingleStore {
         let config = StoreConfig { extent_segment_bytes: 1 << 26, ..StoreConfig::default() };
         let first = first_checkpoint(&config);
         let mut read = |file, offset, len| {
@@ -136,13 +136,13 @@ impl One {
             Ok(out.into())
         };
         let recovered = recover(config, &mut read, &|_| true).expect("an empty store");
-        let mut one = One { node: Node::new(StoreId(1), recovered), files: BTreeMap::new(), seq: 0 };
+        let mut one = SingleStore { node: Node::new(StoreId(1), recovered), files: BTreeMap::new(), seq: 0 };
         let lease = HeartbeatAnswer::extending(SessionId(1), Time(0), u64::MAX, ChunkHandle(0));
         one.step(Input::HeartbeatAnswered(lease));
         one
     }
 
-    fn ask(&mut self, request: u64, msg: ClientChunk, data: Bytes) {
+    fn send_request(&mut self, request: u64, msg: ClientChunk, data: Bytes) {
         self.step(Input::Client { conn: 1, request, epoch: Epoch::first(0), snapshot: 0, msg, data });
     }
 
@@ -195,7 +195,7 @@ fn chunk() -> ChunkConfig {
 }
 
 fn store(c: &mut Criterion) {
-    let mut one = One::new();
+    let mut one = SingleStore::new();
     let data = Bytes::from(vec![9u8; 4096]);
     let mut seq = 0;
     c.bench_function("store: write of 4 KiB", |b| {
@@ -211,13 +211,13 @@ fn store(c: &mut Criterion) {
                 inline: Some(Piece::of(&data)),
                 create: Some(chunk()),
             };
-            one.ask(seq, msg, data.clone());
+            one.send_request(seq, msg, data.clone());
         })
     });
     c.bench_function("store: read of 256 KiB", |b| {
         b.iter(|| {
             let msg = ClientChunk::Read { handle: ChunkHandle(1), offset: 0, len: 256 * 1024, stale: false };
-            one.ask(1, msg, Bytes::new());
+            one.send_request(1, msg, Bytes::new());
         })
     });
 }

@@ -6,7 +6,7 @@ use std::io::Read;
 use std::path::Path;
 
 /// Relative difference that is common between two runs of the same build on the same machine.
-pub(crate) const CHANCE: f64 = 0.10;
+pub(crate) const NOISE_THRESHOLD: f64 = 0.10;
 /// Maximum size of a result file.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
@@ -74,8 +74,8 @@ impl Change {
     /// `faster` or `slower` if the rate has changed by more than chance explains.
     pub fn verdict(&self) -> &'static str {
         match self.ops_per_s[1] / self.ops_per_s[0] - 1.0 {
-            share if share > CHANCE => "faster",
-            share if share < -CHANCE => "slower",
+            share if share > NOISE_THRESHOLD => "faster",
+            share if share < -NOISE_THRESHOLD => "slower",
             _ => "",
         }
     }
@@ -96,10 +96,13 @@ impl Change {
 }
 
 /// The footnote below the comparison table.
-pub(crate) fn remark(changes: &[Change]) -> String {
+pub(crate) fn footnote(changes: &[Change]) -> String {
     match changes {
         [] => "The earlier run has none of these loads with the same sizes and numbers of clients.".into(),
-        _ => format!("Rates of equal runs often differ by {:.0} %, and their p99 by more.", 100.0 * CHANCE),
+        _ => format!(
+            "Rates of equal runs often differ by {:.0} %, and their p99 by more.",
+            100.0 * NOISE_THRESHOLD
+        ),
     }
 }
 
@@ -119,7 +122,7 @@ pub(crate) fn print(changes: &[Change], json: bool) {
             println!("{}", format!("    {:<22}{cells}  {}", change.kind, change.verdict()).trim_end());
         }
     }
-    println!("{}", remark(changes));
+    println!("{}", footnote(changes));
 }
 
 #[cfg(test)]

@@ -45,16 +45,16 @@ pub async fn erasure(chunks: u64, dir: &Path, binary: &Path, json: bool) -> anyh
         bench.rebuild_strips().await?;
         bench.cluster.stop_all()
     };
-    let asked = ops::shutdown::shutdown_signal()?;
+    let shutdown = ops::shutdown::shutdown_signal()?;
     tokio::select! {
         done = measured => done,
-        _ = asked => anyhow::bail!("interrupted"),
+        _ = shutdown => anyhow::bail!("interrupted"),
     }
 }
 
 /// Disk I/O of all chunkservers, in bytes.
 #[derive(Clone, Copy, Default)]
-struct Transferred {
+struct DiskIo {
     read: u64,
     written: u64,
     /// Bytes that the scrub has read, from disk or from the page cache.
@@ -98,11 +98,11 @@ impl Bench {
             }
             file.finish(0o644, 0, false).await?;
         }
-        let (before, began) = (self.transferred_when_settled().await?, Instant::now());
+        let (before, began) = (self.disk_io_when_settled().await?, Instant::now());
         erasure::code_at_once(&self.client, ARCHIVE).await?;
         erasure::wait_until_coded(&self.client, CODED).await?;
         self.print("conversion, MB/s", None, self.megabytes_per_s(began));
-        let written = self.transferred_when_settled().await?.written - before.written;
+        let written = self.disk_io_when_settled().await?.written - before.written;
         self.print("bytes written per coded byte", None, written as f64 / self.bytes as f64);
         Ok(())
     }
@@ -185,7 +185,7 @@ impl Bench {
         let stores = self.client.stores().await?;
         let server = stores.iter().find(|info| info.store == store).context("the store is unknown")?.server;
         self.evict()?;
-        let before = self.transferred_when_settled().await?;
+        let before = self.disk_io_when_settled().await?;
         self.client.drain(server, true).await?;
         self.print_reads("moved", before, store, bytes).await?;
         Ok(self.client.drain(server, false).await?)
@@ -196,22 +196,16 @@ impl Bench {
         erasure::wait_until_settled(&self.client).await?;
         self.cluster.kill(&self.cluster.server_of(store)?)?;
         self.evict()?;
-        let before = self.transferred()?;
+        let before = self.disk_io()?;
         erasure::declare_lost(&self.client, store).await?;
         self.print_reads("rebuilt", before, store, bytes).await
     }
 
     /// Waits until all strips (`bytes` in total) have left the store `from`, and prints the read
     /// amplification. Each new strip is read back from disk once.
-    async fn print_reads(
-        &self,
-        how: &str,
-        before: Transferred,
-        from: StoreId,
-        bytes: u64,
-    ) -> anyhow::Result<()> {
+    async fn print_reads(&self, how: &str, before: DiskIo, from: StoreId, bytes: u64) -> anyhow::Result<()> {
         erasure::wait_for_chunks(&self.client, CODED, |config| !config.members.contains(&from)).await?;
-        let after = self.transferred_when_settled().await?;
+        let after = self.disk_io_when_settled().await?;
         let per_byte = |total: u64| total as f64 / bytes as f64;
         // Scrub reads are not subtracted: they fill the page cache, which saves the jobs the same disk reads.
         let scrubbed = per_byte(after.scrubbed - before.scrubbed);
@@ -245,9 +239,9 @@ impl Bench {
     }
 
     /// Disk I/O of the running chunkservers so far, according to the kernel.
-    fn transferred(&self) -> anyhow::Result<Transferred> {
+    fn disk_io(&self) -> anyhow::Result<DiskIo> {
         let scrubbed = erasure::sum_of_stores(&self.cluster, &STORE_SCRUBBED)?;
-        let mut sum = Transferred { scrubbed, ..Transferred::default() };
+        let mut sum = DiskIo { scrubbed, ..DiskIo::default() };
         for pid in self.cluster.chunkservers()?.iter().filter_map(|name| self.cluster.worker_pid(name)) {
             let text = std::fs::read_to_string(format!("/proc/{pid}/io"))?;
             let field = |name: &str| {
@@ -262,9 +256,9 @@ impl Bench {
 
     /// Waits until no copy is in progress, then returns the disk I/O. The disks are never idle, because of
     /// the scrub.
-    async fn transferred_when_settled(&self) -> anyhow::Result<Transferred> {
+    async fn disk_io_when_settled(&self) -> anyhow::Result<DiskIo> {
         erasure::wait_until_settled(&self.client).await?;
-        self.transferred()
+        self.disk_io()
     }
 }
 

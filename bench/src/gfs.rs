@@ -3,8 +3,8 @@
 //! between the switches. The limits are those of the paper: the capacity of the links, without protocol
 //! headers.
 
-use crate::load::Cores;
-use crate::report::{TAKEN_COUNTS, steal_warning};
+use crate::load::CpuTicks;
+use crate::report::{STEAL_WARNING_THRESHOLD, steal_warning};
 use anyhow::{Context, ensure};
 use client::{Client, Config};
 use common::limits::WRITE_BYTES_MAX;
@@ -102,10 +102,10 @@ impl Experiment {
     ) -> LocalBoxFuture<'a, anyhow::Result<()>> {
         Box::pin(async move {
             let home = dir.join(format!("cairn-gfs-{:08x}", rand::random::<u32>()));
-            let asked = ops::shutdown::shutdown_signal()?;
+            let shutdown = ops::shutdown::shutdown_signal()?;
             let done = tokio::select! {
                 done = self.measure(&home, binary, json) => done,
-                _ = asked => Err(anyhow::anyhow!("interrupted")),
+                _ = shutdown => Err(anyhow::anyhow!("interrupted")),
             };
             // Report the first error. A failure to remove files may only follow from it.
             done.and(std::fs::remove_dir_all(&home).with_context(|| format!("remove {}", home.display())))
@@ -123,7 +123,7 @@ impl Experiment {
         cluster.start_all()?;
         let client = cluster.wait_until_healthy().await?;
         client.mkdir(b"/gfs", false, 0o755).await?;
-        self.together(&cluster, binary, &hosts, Part::Prepare)?;
+        self.run_on_all_clients(&cluster, binary, &hosts, Part::Prepare)?;
         if !json {
             println!(
                 "{:<8} {:>7} {:>9} {:>9} {:>8} {:>7}  {:>15}",
@@ -132,8 +132,8 @@ impl Experiment {
         }
         for (part, paper) in Part::MEASURED {
             for clients in &self.clients {
-                let cores = Cores::now();
-                let rates = self.together(&cluster, binary, &hosts[..*clients as usize], part)?;
+                let cores = CpuTicks::now();
+                let rates = self.run_on_all_clients(&cluster, binary, &hosts[..*clients as usize], part)?;
                 let mbs: f64 = rates.iter().sum();
                 let slowest = rates.iter().copied().fold(f64::MAX, f64::min);
                 let fastest = rates.iter().copied().fold(0.0, f64::max);
@@ -155,7 +155,7 @@ impl Experiment {
                         "{:<8} {clients:>7} {mbs:>9.1} {limit:>9.1} {percent:>8.1} {paper:>7}  {slowest:>6.2} - {fastest:<6.2}",
                         part.name()
                     );
-                    if took > TAKEN_COUNTS {
+                    if took > STEAL_WARNING_THRESHOLD {
                         println!("{:<8} {}", "", steal_warning(took));
                     }
                 }
@@ -167,7 +167,7 @@ impl Experiment {
 
     /// Runs a part on all clients at the same time. Returns the rate of each in MB/s, from its start until
     /// its last byte is durable or has arrived. So a slow client does not reduce the rates of the others.
-    fn together(
+    fn run_on_all_clients(
         &self,
         cluster: &Cluster,
         binary: &Path,
@@ -180,35 +180,37 @@ impl Experiment {
             command.arg("--cluster").arg(cluster.dir()).args(["bench", "gfs-part", part.name()]);
             command.args(["--round", &round.to_string(), "--client", &n.to_string()]);
             command.args(["--seconds", &self.seconds.to_string(), "--of", &hosts.len().to_string()]);
-            Ok(Host::new(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?))
+            Ok(ClientProcess::new(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?))
         };
         let mut hosts = hosts.iter().enumerate().map(start).collect::<anyhow::Result<Vec<_>>>()?;
         // All clients are connected before any of them begins.
         hosts.iter_mut().try_for_each(|host| host.line().map(drop))?;
-        hosts.iter_mut().try_for_each(Host::go)?;
-        let rate = |host: &mut Host| {
-            let said: Value = serde_json::from_str(&host.line()?).context("what a client says")?;
-            Ok(said["bytes"].as_f64().context("bytes")? / said["seconds"].as_f64().context("seconds")? / 1e6)
+        hosts.iter_mut().try_for_each(ClientProcess::go)?;
+        let rate = |host: &mut ClientProcess| {
+            let result: Value = serde_json::from_str(&host.line()?).context("what a client says")?;
+            Ok(result["bytes"].as_f64().context("bytes")?
+                / result["seconds"].as_f64().context("seconds")?
+                / 1e6)
         };
         hosts.iter_mut().map(rate).collect()
     }
 }
 
 /// A client process on a host of its own.
-struct Host {
+struct ClientProcess {
     child: KilledOnDrop,
-    says: BufReader<std::process::ChildStdout>,
+    output: BufReader<std::process::ChildStdout>,
 }
 
-impl Host {
-    fn new(mut child: Child) -> Host {
-        let says = BufReader::new(child.stdout.take().expect("it is piped"));
-        Host { child: KilledOnDrop(child), says }
+impl ClientProcess {
+    fn new(mut child: Child) -> ClientProcess {
+        let output = BufReader::new(child.stdout.take().expect("it is piped"));
+        ClientProcess { child: KilledOnDrop(child), output }
     }
 
     fn line(&mut self) -> anyhow::Result<String> {
         let mut line = String::new();
-        ensure!(self.says.read_line(&mut line)? != 0, "a client ended without a word");
+        ensure!(self.output.read_line(&mut line)? != 0, "a client ended without a word");
         Ok(line)
     }
 

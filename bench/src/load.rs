@@ -24,13 +24,13 @@ pub struct LoadPlan {
 
 impl LoadPlan {
     /// A closed load that runs until nothing is left to do.
-    pub(crate) fn to_the_end(clients: u32) -> LoadPlan {
-        LoadPlan { clients, seconds: END_SECONDS, rate: None }
+    pub(crate) fn until_done(clients: u32) -> LoadPlan {
+        LoadPlan { clients, seconds: UNTIL_DONE_SECONDS_MAX, rate: None }
     }
 }
 
 /// Time limit for a load that runs to completion: a day.
-const END_SECONDS: u64 = 24 * 3600;
+const UNTIL_DONE_SECONDS_MAX: u64 = 24 * 3600;
 /// Latencies are clamped to this value, which is far above any deadline.
 const LATENCY_US_MAX: u64 = 600_000_000;
 /// Length of the periods in which operations are counted for the plot over time.
@@ -70,7 +70,7 @@ pub struct Row {
     /// CPU time of all Cairn processes including this one, for all kinds of operations together.
     pub cpu_s: f64,
     /// Number of operations of all kinds.
-    pub of_all: u64,
+    pub total_ops: u64,
     /// Share of the CPU time that the host of this virtual machine took for itself or others.
     pub steal: f64,
     /// The rate relative to a baseline row, and a description of that baseline.
@@ -87,7 +87,7 @@ impl Row {
     }
 
     /// The latency at a quantile, in microseconds.
-    pub(crate) fn at(&self, quantile: f64) -> f64 {
+    pub(crate) fn latency_us(&self, quantile: f64) -> f64 {
         self.times.value_at_quantile(quantile) as f64
     }
 
@@ -96,7 +96,7 @@ impl Row {
     }
 
     pub(crate) fn cpu_per_op(&self) -> f64 {
-        self.cpu_s * 1e6 / self.of_all.max(1) as f64
+        self.cpu_s * 1e6 / self.total_ops.max(1) as f64
     }
 }
 
@@ -119,25 +119,25 @@ fn cpu_seconds() -> f64 {
 
 /// CPU time of all cores so far, in ticks.
 #[derive(Clone, Copy)]
-pub(crate) struct Cores {
+pub(crate) struct CpuTicks {
     /// Time that this machine wanted, but did not get ("steal", proc_stat(5)).
     steal: u64,
     all: u64,
 }
 
-impl Cores {
-    pub(crate) fn now() -> Cores {
+impl CpuTicks {
+    pub(crate) fn now() -> CpuTicks {
         let stat = std::fs::read_to_string("/proc/stat").unwrap_or_default();
         let first = stat.lines().next().unwrap_or_default();
         // user nice system idle iowait irq softirq steal. The fields after these are already included in
         // `user` and `nice`.
         let ticks: Vec<u64> = first.split_whitespace().skip(1).take(8).flat_map(str::parse).collect();
-        Cores { steal: ticks.get(7).copied().unwrap_or(0), all: ticks.iter().sum() }
+        CpuTicks { steal: ticks.get(7).copied().unwrap_or(0), all: ticks.iter().sum() }
     }
 
     /// The share of CPU time that the hypervisor has stolen since this sample.
     pub(crate) fn steal_since(self) -> f64 {
-        let now = Cores::now();
+        let now = CpuTicks::now();
         now.steal.saturating_sub(self.steal) as f64 / now.all.saturating_sub(self.all).max(1) as f64
     }
 }
@@ -160,7 +160,7 @@ impl Tally {
         Tally { times, bytes: 0, slots: vec![] }
     }
 
-    fn note(&mut self, start: Instant, due: Instant, bytes: u64) {
+    fn record(&mut self, start: Instant, due: Instant, bytes: u64) {
         self.times.saturating_record(due.elapsed().as_micros() as u64);
         self.bytes += bytes;
         let slot = (start.elapsed().as_nanos() / SLOT.as_nanos()) as usize;
@@ -206,7 +206,7 @@ pub(crate) async fn drive<W: Worker>(
     let share = workers.len() as f64;
     let new = || kinds.iter().map(|_| Tally::new()).collect::<Vec<_>>();
     let tallies: Vec<_> = (0..TALLIES).map(|_| Arc::new(Mutex::new(new()))).collect();
-    let (cpu, cores) = (cpu_seconds(), Cores::now());
+    let (cpu, cores) = (cpu_seconds(), CpuTicks::now());
     let start = Instant::now();
     let until = start + Duration::from_secs(plan.seconds);
     let mut running = tokio::task::JoinSet::new();
@@ -227,7 +227,7 @@ pub(crate) async fn drive<W: Worker>(
         let tallies = tallies.lock().expect("no worker panicked");
         all.iter_mut().zip(tallies.iter()).for_each(|(sum, tally)| sum.add(tally));
     }
-    let of_all = all.iter().map(|tally| tally.times.len()).sum();
+    let total_ops = all.iter().map(|tally| tally.times.len()).sum();
     let row = |(name, tally): (&&str, Tally)| Row {
         group: group.into(),
         name: (*name).into(),
@@ -236,7 +236,7 @@ pub(crate) async fn drive<W: Worker>(
         times: tally.times,
         slots: tally.slots,
         cpu_s,
-        of_all,
+        total_ops,
         steal: taken,
         ratio: None,
     };
@@ -268,7 +268,7 @@ async fn work<W: Worker>(
             break;
         }
         let Some(done) = worker.step().await? else { break };
-        tallies.lock().expect("no worker panicked")[done.kind].note(start, due, done.bytes);
+        tallies.lock().expect("no worker panicked")[done.kind].record(start, due, done.bytes);
     }
     Ok(())
 }
@@ -301,8 +301,8 @@ mod tests {
         assert!(row.times.len() > 250 && row.bytes == row.times.len(), "{} operations", row.times.len());
         // About 120 operations became due during the 600 ms, out of 2 s. So at least the slowest tenth had to
         // wait.
-        assert!(row.at(0.9) > 100_000.0, "p90 {} us", row.at(0.9));
-        assert!(row.at(1.0) >= 600_000.0 * 0.95);
+        assert!(row.latency_us(0.9) > 100_000.0, "p90 {} us", row.latency_us(0.9));
+        assert!(row.latency_us(1.0) >= 600_000.0 * 0.95);
         assert_eq!(row.slots.iter().map(|n| *n as u64).sum::<u64>(), row.times.len());
     }
 
@@ -314,9 +314,9 @@ mod tests {
                 if self.0.0 == 1000 { Ok(None) } else { self.0.step().await }
             }
         }
-        let plan = LoadPlan::to_the_end(1);
+        let plan = LoadPlan::until_done(1);
         let rows = drive("stall", &["step"], &plan, vec![Ends(Stalls(0))]).await.expect("nothing fails");
         assert_eq!(rows[0].times.len(), 1000);
-        assert!(rows[0].at(0.9) < 100_000.0 && rows[0].at(1.0) >= 600_000.0 * 0.95);
+        assert!(rows[0].latency_us(0.9) < 100_000.0 && rows[0].latency_us(1.0) >= 600_000.0 * 0.95);
     }
 }

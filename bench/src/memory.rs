@@ -9,7 +9,7 @@ use serde_json::json;
 use std::time::Instant;
 
 /// Number of files in each directory.
-const DIRECTORY: u64 = 1000;
+const FILES_PER_DIRECTORY: u64 = 1000;
 /// Number of stores in the cluster.
 const STORES: u32 = 12;
 
@@ -66,8 +66,8 @@ impl Masters {
     fn fill(&mut self, top: &str, files: u64, chunk: bool) -> anyhow::Result<(f64, f64)> {
         let (before, began) = (resident()?, Instant::now());
         for n in 0..files {
-            let dir = format!("/{top}/{:06}", n / DIRECTORY);
-            if n % DIRECTORY == 0 {
+            let dir = format!("/{top}/{:06}", n / FILES_PER_DIRECTORY);
+            if n % FILES_PER_DIRECTORY == 0 {
                 let (path, owner) = (dir.clone().into(), Owner::default());
                 self.mutate(Mutation::Mkdir { path, parents: true, mode: 0o755, owner });
             }

@@ -1,9 +1,11 @@
 //! The results as one HTML file: first what was measured and five figures, then a table and two charts for each load.
 
-use crate::compare::{Change, remark};
+use crate::compare::{Change, footnote};
 use crate::limits::Limits;
 use crate::load::{Row, SLOT};
-use crate::report::{QUANTILES, TAKEN_COUNTS, cpu_of_gib, machine, megabytes, share_text, steal_warning};
+use crate::report::{
+    QUANTILES, STEAL_WARNING_THRESHOLD, cpu_per_gib_text, machine, megabytes, share_text, steal_warning,
+};
 use master::html::chart::{Chart, Line};
 use master::html::text::{number, time, whole};
 use master::html::{self, facts};
@@ -14,7 +16,7 @@ const NINES: u32 = 4;
 /// Number of headline figures at the top of the page.
 const FIGURES: usize = 5;
 /// The rows to show as headline figures: first word of the load's name, kind of operation, and title.
-const PREFERRED: [(&str, &str, &str); FIGURES] = [
+const HEADLINE_ROWS: [(&str, &str, &str); FIGURES] = [
     ("put", "write, 1 MiB", "Writing large files"),
     ("get", "first read", "Reading them from disk"),
     ("get", "hot read", "Reading them again"),
@@ -43,7 +45,7 @@ impl Page<'_> {
             section { h2 { "What was measured" } (facts(&about)) }
             section {
                 h2 { "Results beside the limits of this machine" }
-                div.figures { @for (title, row) in self.first_rows() { (self.figure(title, row)) } }
+                div.figures { @for (title, row) in self.headline_rows() { (self.figure(title, row)) } }
                 p.note { "The limits were measured in the same run, without Cairn, on the machine and the disk of the client." }
             }
             @if let Some(changes) = self.changes { (comparison(changes)) }
@@ -62,16 +64,16 @@ impl Page<'_> {
         html::report("Cairn benchmark", &content)
     }
 
-    /// The rows for the headline figures: those in `PREFERRED`, or the first rows if the run has none of
+    /// The rows for the headline figures: those in `HEADLINE_ROWS`, or the first rows if the run has none of
     /// them.
-    fn first_rows(&self) -> Vec<(&str, &Row)> {
+    fn headline_rows(&self) -> Vec<(&str, &Row)> {
         let find = |(load, kind, title): (&str, &str, &'static str)| {
             Some((
                 title,
                 self.rows.iter().find(|row| row.group.split(' ').next() == Some(load) && row.name == kind)?,
             ))
         };
-        match Vec::from_iter(PREFERRED.into_iter().filter_map(find)) {
+        match Vec::from_iter(HEADLINE_ROWS.into_iter().filter_map(find)) {
             none if none.is_empty() => {
                 self.rows.iter().take(FIGURES).map(|row| (row.name.as_str(), row)).collect()
             }
@@ -82,7 +84,7 @@ impl Page<'_> {
     fn figure(&self, title: &str, row: &Row) -> Markup {
         let figure = match row.group.split(' ').next() {
             Some("put" | "get") => format!("{} MB/s", number(row.mbs())),
-            Some("append" | "random") => format!("{:.2} ms", row.at(0.5) / 1000.0),
+            Some("append" | "random") => format!("{:.2} ms", row.latency_us(0.5) / 1000.0),
             _ => format!("{} op/s", number(row.ops())),
         };
         html! {
@@ -99,9 +101,13 @@ impl Page<'_> {
         let titles =
             [&["MB/s", "op/s"][..], &QUANTILES.map(|(title, _)| title), &["CPU s/GiB", "CPU us/op"]].concat();
         let cells = |row: &Row| {
-            let times = QUANTILES.map(|(_, quantile)| whole(row.at(quantile) as u64));
-            [&[megabytes(row), number(row.ops())][..], &times, &[cpu_of_gib(row), number(row.cpu_per_op())]]
-                .concat()
+            let times = QUANTILES.map(|(_, quantile)| whole(row.latency_us(quantile) as u64));
+            [
+                &[megabytes(row), number(row.ops())][..],
+                &times,
+                &[cpu_per_gib_text(row), number(row.cpu_per_op())],
+            ]
+            .concat()
         };
         html! {
             table.servers {
@@ -115,7 +121,7 @@ impl Page<'_> {
             }
             @for row in rows {
                 @if let Some(share) = share_text(row, self.limits) { p.note { (row.name) ": " (share) } }
-                @if row.steal > TAKEN_COUNTS { p.note { (row.name) ": " (steal_warning(row.steal)) } }
+                @if row.steal > STEAL_WARNING_THRESHOLD { p.note { (row.name) ": " (steal_warning(row.steal)) } }
             }
         }
     }
@@ -137,7 +143,7 @@ fn comparison(changes: &[Change]) -> Markup {
                     }
                 }
             }
-            p.note { (remark(changes)) }
+            p.note { (footnote(changes)) }
         }
     }
 }
@@ -145,7 +151,7 @@ fn comparison(changes: &[Change]) -> Markup {
 /// Plots latency by percentile, with 90, 99, 99.9 and 99.99 evenly spaced.
 fn latencies(rows: &[Row]) -> Chart {
     let line = |row: &Row| {
-        let values = (0..=20 * NINES).map(|n| Some(row.at(1.0 - 10f64.powf(-f64::from(n) / 20.0))));
+        let values = (0..=20 * NINES).map(|n| Some(row.latency_us(1.0 - 10f64.powf(-f64::from(n) / 20.0))));
         Line { name: row.name.clone(), figure: String::new(), values: values.collect() }
     };
     Chart {

@@ -5,13 +5,13 @@ use crate::load::Row;
 use serde_json::json;
 
 /// With less data than this, in bytes, the CPU time per GiB is not meaningful.
-const GIB_COUNTS: u64 = 100_000_000;
+const CPU_PER_GIB_BYTES_MIN: u64 = 100_000_000;
 /// The percentiles in the table.
 pub(crate) const QUANTILES: [(&str, f64); 4] =
     [("p50 us", 0.5), ("p99 us", 0.99), ("p99.9 us", 0.999), ("max us", 1.0)];
 
 /// A warning is printed if the host takes more than this share of the CPU time.
-pub(crate) const TAKEN_COUNTS: f64 = 0.02;
+pub(crate) const STEAL_WARNING_THRESHOLD: f64 = 0.02;
 
 /// The warning that the host took a part of the CPU time.
 pub(crate) fn steal_warning(share: f64) -> String {
@@ -21,7 +21,7 @@ pub(crate) fn steal_warning(share: f64) -> String {
 pub(crate) fn print(rows: &[Row], limits: &Limits, json: bool) {
     if json {
         rows.iter().for_each(|row| println!("{}", line(row, limits)));
-        return println!("{}", json!({ "limits": of_machine(limits) }));
+        return println!("{}", json!({ "limits": limits_json(limits) }));
     }
     let titles = QUANTILES.map(|(title, _)| format!("{title:>9}")).join(" ");
     let mut group = "";
@@ -34,13 +34,13 @@ pub(crate) fn print(rows: &[Row], limits: &Limits, json: bool) {
                 "", "MB/s", "op/s", "CPU s/GiB", "CPU us/op"
             );
         }
-        let times = QUANTILES.map(|(_, q)| format!("{:>9.0}", r.at(q))).join(" ");
-        let (name, mbs, ops, cpu) = (&r.name, megabytes(r), r.ops(), cpu_of_gib(r));
+        let times = QUANTILES.map(|(_, q)| format!("{:>9.0}", r.latency_us(q))).join(" ");
+        let (name, mbs, ops, cpu) = (&r.name, megabytes(r), r.ops(), cpu_per_gib_text(r));
         println!("  {name:<22} {mbs:>9} {ops:>9.0} {times} {cpu:>10} {:>9.1}", r.cpu_per_op());
         if let Some(share) = share_text(r, limits) {
             println!("  {:<22} {share}", "");
         }
-        if r.steal > TAKEN_COUNTS {
+        if r.steal > STEAL_WARNING_THRESHOLD {
             println!("  {:<22} {}", "", steal_warning(r.steal));
         }
     }
@@ -54,8 +54,8 @@ pub(crate) fn megabytes(row: &Row) -> String {
     if row.bytes > 0 { format!("{:.1}", row.mbs()) } else { "-".into() }
 }
 
-pub(crate) fn cpu_of_gib(row: &Row) -> String {
-    if row.bytes > GIB_COUNTS { format!("{:.2}", row.cpu_per_gib()) } else { "-".into() }
+pub(crate) fn cpu_per_gib_text(row: &Row) -> String {
+    if row.bytes > CPU_PER_GIB_BYTES_MIN { format!("{:.2}", row.cpu_per_gib()) } else { "-".into() }
 }
 
 /// The limits of the machine, with their names.
@@ -70,7 +70,7 @@ pub(crate) fn machine(limits: &Limits) -> [(&'static str, f64); 6] {
     ]
 }
 
-fn of_machine(limits: &Limits) -> serde_json::Value {
+fn limits_json(limits: &Limits) -> serde_json::Value {
     json!({"direct_write_mb_per_s": limits.write_mbs, "direct_rewrite_mb_per_s": limits.rewrite_mbs,
         "direct_read_mb_per_s": limits.read_mbs, "loopback_tcp_mb_per_s": limits.tcp_mbs,
         "memcpy_mb_per_s": limits.memcpy_mbs, "dsync_4k_p50_us": limits.dsync_us})
@@ -79,8 +79,8 @@ fn of_machine(limits: &Limits) -> serde_json::Value {
 pub(crate) fn line(r: &Row, limits: &Limits) -> serde_json::Value {
     let share = share(r, limits);
     json!({"load": r.group, "kind": r.name, "operations": r.times.len(), "seconds": r.seconds, "bytes": r.bytes,
-        "mb_per_s": r.mbs(), "ops_per_s": r.ops(), "p50_us": r.at(0.5), "p90_us": r.at(0.9), "p99_us": r.at(0.99),
-        "p999_us": r.at(0.999), "max_us": r.at(1.0), "cpu_s_per_gib": (r.bytes > 0).then(|| r.cpu_per_gib()),
+        "mb_per_s": r.mbs(), "ops_per_s": r.ops(), "p50_us": r.latency_us(0.5), "p90_us": r.latency_us(0.9), "p99_us": r.latency_us(0.99),
+        "p999_us": r.latency_us(0.999), "max_us": r.latency_us(1.0), "cpu_s_per_gib": (r.bytes > 0).then(|| r.cpu_per_gib()),
         "cpu_us_per_op": r.cpu_per_op(), "host_took": r.steal, "share": share.map(|s| s.0), "share_of": share.map(|s| s.1)})
 }
 
@@ -109,8 +109,10 @@ fn share(row: &Row, limits: &Limits) -> Option<(f64, &'static str)> {
         }
         ("get", "hot read") => Some((row.mbs() / limits.tcp_mbs, "loopback TCP")),
         ("get", "first read") => Some((row.mbs() / limits.read_mbs, "a direct read")),
-        ("append", _) => Some((row.at(0.5) / limits.dsync_us, "a 4 KiB O_DSYNC write (p50)")),
-        ("random", "durable write") => Some((row.at(0.5) / limits.dsync_us, "a 4 KiB O_DSYNC write (p50)")),
+        ("append", _) => Some((row.latency_us(0.5) / limits.dsync_us, "a 4 KiB O_DSYNC write (p50)")),
+        ("random", "durable write") => {
+            Some((row.latency_us(0.5) / limits.dsync_us, "a 4 KiB O_DSYNC write (p50)"))
+        }
         _ => None,
     }
 }

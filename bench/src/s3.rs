@@ -4,7 +4,7 @@ mod endpoint;
 mod workers;
 
 use crate::load::{LoadPlan, Row, drive};
-use crate::workloads::noise;
+use crate::workloads::random_bytes;
 use anyhow::Context;
 use client::objects::Bucket;
 use client::{Client, Config};
@@ -16,9 +16,9 @@ use workers::{Access, Filler, Lister, Metadata, Objects, Transfers};
 /// Size of a small object.
 const SMALL_BYTES: usize = 4096;
 /// Number of small objects that each client reads in turn.
-const SMALL_READ: u64 = 16;
+const SMALL_OBJECTS_PER_CLIENT: u64 = 16;
 /// Number of concurrent puts that create the objects for the listing benchmark.
-const FILLERS: u64 = 256;
+const CONCURRENT_PUTS: u64 = 256;
 
 /// What `cairn bench s3` measures.
 #[derive(Clone, Debug)]
@@ -48,15 +48,15 @@ struct Comparison {
     base: &'static str,
 }
 
-const WITH_LIBRARY: Comparison =
+const VERSUS_LIBRARY: Comparison =
     Comparison { names: ["client library", "S3 gateway"], base: "the rate of the client library" };
-const WITH_REMOTE: Comparison =
-    Comparison { base: "the rate of the client library over the network", ..WITH_LIBRARY };
-const WITH_BUSY: Comparison = Comparison {
+const VERSUS_REMOTE_LIBRARY: Comparison =
+    Comparison { base: "the rate of the client library over the network", ..VERSUS_LIBRARY };
+const VERSUS_BUSY_THREAD: Comparison = Comparison {
     names: ["beside a busy thread", "during S3 listings"],
     base: "the rate beside a busy thread",
 };
-const WITH_QUIET: Comparison =
+const VERSUS_IDLE: Comparison =
     Comparison { names: ["alone", "during S3 listings"], base: "the rate without listings" };
 
 /// Runs the loads in `dir`, which is a bucket of the gateway and has the directory `work`.
@@ -66,7 +66,7 @@ pub(crate) async fn run(
     job: &S3Job,
     plan: &LoadPlan,
 ) -> anyhow::Result<Vec<Row>> {
-    let endpoint = Arc::new(Endpoint::of_environment()?);
+    let endpoint = Arc::new(Endpoint::from_environment()?);
     let client = Client::connect(config.clone()).await?;
     client.wait_for_objects().await?;
     let shown = String::from_utf8_lossy(dir);
@@ -153,8 +153,9 @@ impl Loads<'_> {
 
     /// `remote` is the bucket for a client that never reads the files of stores on its own machine.
     async fn large(&self, remote: Bucket) -> anyhow::Result<Vec<Row>> {
-        let (mib, plan) = (self.job.mib, LoadPlan::to_the_end(1));
-        let large = [Objects { prefix: "work/large-".into(), block: noise(WRITE_BYTES_MAX, 0), blocks: mib }];
+        let (mib, plan) = (self.job.mib, LoadPlan::until_done(1));
+        let large =
+            [Objects { prefix: "work/large-".into(), block: random_bytes(WRITE_BYTES_MAX, 0), blocks: mib }];
         let path = self.path(&large[0].key(0));
         let once = async |side, is_put| self.transfer(side, is_put, &large, 0..1, &plan).await;
         // A replaced object would keep its space for a while.
@@ -164,19 +165,20 @@ impl Loads<'_> {
             free().await?;
             Ok(row)
         };
-        let puts = self.compare(&format!("put an object of {mib} MiB"), WITH_LIBRARY, Row::mbs, put).await?;
+        let puts =
+            self.compare(&format!("put an object of {mib} MiB"), VERSUS_LIBRARY, Row::mbs, put).await?;
         // Both sides read the same object, written through the gateway so that it has S3 checksums. One read
         // warms the caches.
         once(Side::Measured, true).await?;
         once(Side::Base, false).await?;
         let get = async |side| once(side, false).await;
         let group = format!("get an object of {mib} MiB; the library reads stores on this machine directly");
-        let gets = self.compare(&group, WITH_LIBRARY, Row::mbs, get).await?;
+        let gets = self.compare(&group, VERSUS_LIBRARY, Row::mbs, get).await?;
         let remote = Loads { bucket: remote, ..self.clone() };
         let get = async |side| remote.transfer(side, false, &large, 0..1, &plan).await;
         let group =
             format!("get an object of {mib} MiB; the library reads over the network, as S3 clients do");
-        let remote_gets = self.compare(&group, WITH_REMOTE, Row::mbs, get).await?;
+        let remote_gets = self.compare(&group, VERSUS_REMOTE_LIBRARY, Row::mbs, get).await?;
         free().await?;
         Ok([puts, gets, remote_gets].concat())
     }
@@ -187,30 +189,41 @@ impl Loads<'_> {
             let run = rand::random::<u64>();
             let set = |n| Objects {
                 prefix: format!("work/small-{run:x}/{n}/"),
-                block: noise(SMALL_BYTES, n),
+                block: random_bytes(SMALL_BYTES, n),
                 blocks: 1,
             };
             (0..u64::from(clients)).map(set).collect::<Vec<_>>()
         };
         let group = |verb| format!("{verb} objects of {SMALL_BYTES} B, {clients} at a time");
         let put = async |side| self.transfer(side, true, &new_sets(), 0..u64::MAX, self.plan).await;
-        let puts = self.compare(&group("put"), WITH_LIBRARY, Row::ops, put).await?;
+        let puts = self.compare(&group("put"), VERSUS_LIBRARY, Row::ops, put).await?;
         let sets = new_sets();
-        self.transfer(Side::Measured, true, &sets, 0..SMALL_READ, &LoadPlan::to_the_end(clients)).await?;
-        let get = async |side| self.transfer(side, false, &sets, (0..SMALL_READ).cycle(), self.plan).await;
-        let gets = self.compare(&group("get"), WITH_LIBRARY, Row::ops, get).await?;
+        self.transfer(
+            Side::Measured,
+            true,
+            &sets,
+            0..SMALL_OBJECTS_PER_CLIENT,
+            &LoadPlan::until_done(clients),
+        )
+        .await?;
+        let get = async |side| {
+            self.transfer(side, false, &sets, (0..SMALL_OBJECTS_PER_CLIENT).cycle(), self.plan).await
+        };
+        let gets = self.compare(&group("get"), VERSUS_LIBRARY, Row::ops, get).await?;
         Ok([puts, gets].concat())
     }
 
     async fn listing(&self, keys: u64) -> anyhow::Result<Vec<Row>> {
-        let filler =
-            |n| Filler { bucket: self.bucket.clone(), positions: (n..keys).step_by(FILLERS as usize) };
-        let plan = LoadPlan::to_the_end(1);
-        one_row(&plan, (0..FILLERS).map(filler).collect()).await?;
+        let filler = |n| Filler {
+            bucket: self.bucket.clone(),
+            positions: (n..keys).step_by(CONCURRENT_PUTS as usize),
+        };
+        let plan = LoadPlan::until_done(1);
+        one_row(&plan, (0..CONCURRENT_PUTS).map(filler).collect()).await?;
         let list = async |side| one_row(&plan, vec![Lister::new(self.access(side).await?, keys)]).await;
         // The pages of the two sides differ in length, so whole listings are compared.
         let group = format!("pages of a listing of {keys} keys, which is complete and sorted");
-        let pages = self.compare(&group, WITH_LIBRARY, |row| 1.0 / row.seconds, list).await?;
+        let pages = self.compare(&group, VERSUS_LIBRARY, |row| 1.0 / row.seconds, list).await?;
         let metadata = async |side| match side {
             Side::Base => self.metadata().await,
             Side::Measured => {
@@ -222,7 +235,7 @@ impl Loads<'_> {
             }
         };
         let group = format!("create, look up and remove files, {} at a time", self.plan.clients);
-        let with_quiet = self.compare(&group, WITH_QUIET, Row::ops, &metadata).await?;
+        let with_quiet = self.compare(&group, VERSUS_IDLE, Row::ops, &metadata).await?;
         // Continuous listings keep about one core busy. Any slowdown beyond that of a busy thread is due to
         // the masters.
         let beside_work = async |side| {
@@ -230,7 +243,8 @@ impl Loads<'_> {
             metadata(side).await
         };
         let group = format!("{group}, while other work takes a core");
-        Ok([pages, with_quiet, self.compare(&group, WITH_BUSY, Row::ops, beside_work).await?].concat())
+        Ok([pages, with_quiet, self.compare(&group, VERSUS_BUSY_THREAD, Row::ops, beside_work).await?]
+            .concat())
     }
 
     async fn metadata(&self) -> anyhow::Result<Row> {

@@ -17,15 +17,15 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
-const LARGE: &[u8] = b"/large";
-const WRITTEN: &str = "/written";
+const LARGE_FILE: &[u8] = b"/large";
+const OVERWRITTEN_FILE: &str = "/written";
 /// The lengths of the files whose deletion leaves holes, in bytes.
 const SMALL_LENGTHS: Range<usize> = 50_000..300_000;
 /// Moves or compaction count as finished after this long without progress. Writes in the second half of this
 /// period give the baseline latency.
-const REST: Duration = Duration::from_secs(12);
-const WITHIN: Duration = Duration::from_secs(900);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const QUIET_PERIOD: Duration = Duration::from_secs(12);
+const TIMEOUT: Duration = Duration::from_secs(900);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Measures with this many chunks of 64 MiB on each server, in clusters below `dir`.
 pub async fn space(chunks: u64, dir: &Path, binary: &Path, json: bool) -> anyhow::Result<()> {
@@ -37,10 +37,10 @@ pub async fn space(chunks: u64, dir: &Path, binary: &Path, json: bool) -> anyhow
         Bench::start(bytes * 3 / 2, dir, binary, json).await?.moves(bytes).await?;
         Bench::start(bytes * 5 / 4, dir, binary, json).await?.compaction(bytes).await
     };
-    let asked = ops::shutdown::shutdown_signal()?;
+    let shutdown = ops::shutdown::shutdown_signal()?;
     tokio::select! {
         done = measured => done,
-        _ = asked => anyhow::bail!("interrupted"),
+        _ = shutdown => anyhow::bail!("interrupted"),
     }
 }
 
@@ -95,7 +95,7 @@ impl Bench {
         let client = cluster.wait_until_healthy().await?;
         client.wait_for_feature(Feature::Planner, |_| {}).await?;
         client.set_policy(b"/", Policy { trash: Some(false), ..Policy::default() }).await?;
-        client.write(WRITTEN, &[0; 4096]).await?;
+        client.write(OVERWRITTEN_FILE, &[0; 4096]).await?;
         Ok(Bench { cluster, spec, client, json, _home: home })
     }
 
@@ -107,7 +107,7 @@ impl Bench {
     }
 
     async fn moves(mut self, bytes: u64) -> anyhow::Result<()> {
-        let (mut file, block) = (self.client.put(LARGE), noise(WRITE_BYTES_MAX));
+        let (mut file, block) = (self.client.put(LARGE_FILE), random_bytes(WRITE_BYTES_MAX));
         for _ in 0..bytes / WRITE_BYTES_MAX as u64 {
             file.write(&block).await?;
         }
@@ -117,7 +117,7 @@ impl Bench {
         let known = self.client.stores().await?.len();
         self.cluster.stop_server("cs1")?;
         self.cluster.add_chunkserver(&self.spec, &self.client).await?;
-        let replacement = self.store_after(known).await?;
+        let replacement = self.wait_for_new_store(known).await?;
         declare_lost(&self.client, failed).await?;
         let repair = self.megabytes_per_s(replacement).await?;
         let added = self.add_disk("cs2").await?;
@@ -139,23 +139,23 @@ impl Bench {
         std::fs::create_dir(self.cluster.dir().join(name).join("second"))?;
         self.cluster.configure(name, "data", r#"["data", "second"]"#)?;
         self.cluster.start(name)?;
-        self.store_after(known).await
+        self.wait_for_new_store(known).await
     }
 
     /// Waits until the masters list more than `known` stores, and returns the new store.
-    async fn store_after(&self, known: usize) -> anyhow::Result<StoreId> {
+    async fn wait_for_new_store(&self, known: usize) -> anyhow::Result<StoreId> {
         let began = Instant::now();
         loop {
             if let Some(new) = self.client.stores().await?.get(known) {
                 return Ok(new.store);
             }
-            ensure!(began.elapsed() < WITHIN, "a new disk does not register");
-            tokio::time::sleep(LOOK_EVERY).await;
+            ensure!(began.elapsed() < TIMEOUT, "a new disk does not register");
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     async fn chunks_on(&self, store: StoreId) -> anyhow::Result<u64> {
-        let all = chunks(&self.client, LARGE).await?;
+        let all = chunks(&self.client, LARGE_FILE).await?;
         Ok(all.iter().filter(|config| config.members.contains(&store)).count() as u64)
     }
 
@@ -175,7 +175,7 @@ impl Bench {
     /// Fills the stores with small files, and deletes a random half of them.
     async fn compaction(mut self, bytes: u64) -> anyhow::Result<()> {
         let files = bytes as usize / SMALL_LENGTHS.start.midpoint(SMALL_LENGTHS.end);
-        let data = noise(SMALL_LENGTHS.end);
+        let data = random_bytes(SMALL_LENGTHS.end);
         let write = async |number: usize| {
             let length = rand::random_range(SMALL_LENGTHS);
             self.client.write(&format!("/{number}"), &data[..length]).await.map(drop)
@@ -204,7 +204,7 @@ impl Bench {
         let (config, (end, mut has_ended)) = (self.cluster.client_config()?, oneshot::channel::<()>());
         let write = async move {
             let (client, mut latencies) = (Client::connect(config).await?, vec![]);
-            let file = OpenFile::new(&client, &client.stat_with_layout(WRITTEN.as_bytes()).await?);
+            let file = OpenFile::new(&client, &client.stat_with_layout(OVERWRITTEN_FILE.as_bytes()).await?);
             while has_ended.try_recv() == Err(TryRecvError::Empty) {
                 let began = Instant::now();
                 file.write(0, &[1; 4096]).await?;
@@ -223,29 +223,29 @@ impl Bench {
 
     /// Compares the write latency in `during` with that of the idle period afterwards.
     fn print_latencies(&self, what: &str, during: Range<Instant>, all: &Latencies) -> anyhow::Result<()> {
-        let after = during.end + REST / 2..during.end + REST;
+        let after = during.end + QUIET_PERIOD / 2..during.end + QUIET_PERIOD;
         let name = format!("p99 of synced writes in ms: during {what}, after");
         self.print(&name, all.p99(&during)?, all.p99(&after)?);
         Ok(())
     }
 }
 
-fn noise(length: usize) -> Vec<u8> {
+fn random_bytes(length: usize) -> Vec<u8> {
     let mut data = vec![0; length];
     rand::rng().fill(&mut data[..]);
     data
 }
 
-/// Waits until a count has grown, and has then stayed the same for `REST`.
+/// Waits until a count has grown, and has then stayed the same for `QUIET_PERIOD`.
 async fn watch(count: impl AsyncFn() -> anyhow::Result<u64>) -> anyhow::Result<Growth> {
     let (began, first) = (Instant::now(), count().await?);
     let mut growth = Growth { began, changes: vec![] };
-    while growth.total() == 0 || growth.end().elapsed() < REST {
-        ensure!(began.elapsed() < WITHIN, "the cluster does not begin its work, or does not end it");
+    while growth.total() == 0 || growth.end().elapsed() < QUIET_PERIOD {
+        ensure!(began.elapsed() < TIMEOUT, "the cluster does not begin its work, or does not end it");
         if growth.changes.is_empty() {
             growth.began = Instant::now();
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let by = count().await?.saturating_sub(first);
         if by != growth.total() {
             growth.changes.push((Instant::now(), by));

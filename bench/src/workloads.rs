@@ -36,11 +36,11 @@ pub(crate) async fn run(config: &Config, job: &Job, plan: &LoadPlan) -> anyhow::
     }
     let work = [&dir[..], b"/work"].concat();
     client.mkdir(&work, false, 0o755).await?;
-    let scene = JobContext { config, top: &dir, dir: &work, plan };
-    let asked = ops::shutdown::shutdown_signal()?;
+    let context = JobContext { config, top: &dir, dir: &work, plan };
+    let shutdown = ops::shutdown::shutdown_signal()?;
     let rows = tokio::select! {
-        rows = scene.run(job) => rows,
-        _ = asked => Err(anyhow::anyhow!("interrupted; its files are removed")),
+        rows = context.run(job) => rows,
+        _ = shutdown => Err(anyhow::anyhow!("interrupted; its files are removed")),
     };
     for dir in [&work, &dir] {
         client.unlink(dir, true).await.context("remove the bench directory")?;
@@ -89,12 +89,16 @@ impl JobContext<'_> {
     async fn put(&self, mib: u64) -> anyhow::Result<Vec<Row>> {
         let clients = self.clients().await?;
         let name = format!("put {mib} MiB, {} at a time", self.plan.clients);
-        let plan = LoadPlan::to_the_end(self.plan.clients);
+        let plan = LoadPlan::until_done(self.plan.clients);
         let each = mib.div_ceil(self.plan.clients as u64);
         let mut workers = vec![];
         for (n, client) in clients.iter().enumerate() {
             let file = client.put(&self.path(n, 0));
-            workers.push(Put { file: Some(file), block: noise(WRITE_BYTES_MAX, n as u64), left: each });
+            workers.push(Put {
+                file: Some(file),
+                block: random_bytes(WRITE_BYTES_MAX, n as u64),
+                left: each,
+            });
         }
         let rows = drive(&name, &["write, 1 MiB"], &plan, workers).await?;
         close(clients).await;
@@ -106,7 +110,7 @@ impl JobContext<'_> {
         self.put(mib).await?;
         let clients = self.clients().await?;
         let name = format!("get {mib} MiB, {} at a time", self.plan.clients);
-        let plan = LoadPlan::to_the_end(self.plan.clients);
+        let plan = LoadPlan::until_done(self.plan.clients);
         let mut rows = vec![];
         for pass in ["first read", "hot read"] {
             let mut workers = vec![];
@@ -126,7 +130,7 @@ impl JobContext<'_> {
         let mut workers = vec![];
         for (n, client) in clients.iter().enumerate() {
             let to = client.appender(&self.path(0, 0)).await?;
-            workers.push(Append { to, record: noise(bytes as usize, n as u64) });
+            workers.push(Append { to, record: random_bytes(bytes as usize, n as u64) });
         }
         let name = format!("append {bytes} B, {} clients", self.plan.clients);
         let rows = drive(&name, &["append"], self.plan, workers).await?;
@@ -170,12 +174,12 @@ impl JobContext<'_> {
         Ok(rows)
     }
 
-    fn blocks(&self, files: Vec<OpenFile>, bytes: u32, mib: u64, writes: f64) -> Vec<Blocks> {
+    fn blocks(&self, files: Vec<OpenFile>, bytes: u32, mib: u64, writes: f64) -> Vec<RandomIoWorker> {
         let each = mib.div_ceil(self.plan.clients as u64) * WRITE_BYTES_MAX as u64;
-        let worker = |(n, file)| Blocks {
+        let worker = |(n, file)| RandomIoWorker {
             file,
             rng: StdRng::seed_from_u64(n as u64),
-            data: noise(bytes as usize, n as u64),
+            data: random_bytes(bytes as usize, n as u64),
             blocks: (each / bytes as u64).max(1),
             writes,
         };
@@ -185,39 +189,39 @@ impl JobContext<'_> {
     /// Creates small files durably, reads them, and removes them.
     async fn small(&self, bytes: u32) -> anyhow::Result<Vec<Row>> {
         let name = format!("small files of {bytes} B, {} clients", self.plan.clients);
-        let deeds = [("make, durable", FileOp::Make), ("read", FileOp::Read), ("remove", FileOp::Remove)];
-        self.names(&name, &deeds, bytes).await
+        let phases = [("make, durable", FileOp::Create), ("read", FileOp::Read), ("remove", FileOp::Remove)];
+        self.names(&name, &phases, bytes).await
     }
 
     async fn meta(&self) -> anyhow::Result<Vec<Row>> {
         let name = format!("names, {} clients", self.plan.clients);
-        let deeds = [
-            ("make empty, durable", FileOp::Make),
-            ("look up", FileOp::Look),
+        let phases = [
+            ("make empty, durable", FileOp::Create),
+            ("look up", FileOp::Lookup),
             ("rename", FileOp::Rename),
             ("remove", FileOp::Remove),
         ];
-        self.names(&name, &deeds, 0).await
+        self.names(&name, &phases, 0).await
     }
 
     /// Creates files until the time is over, then runs each further operation on those files.
-    async fn names(&self, name: &str, deeds: &[(&str, FileOp)], bytes: u32) -> anyhow::Result<Vec<Row>> {
+    async fn names(&self, name: &str, phases: &[(&str, FileOp)], bytes: u32) -> anyhow::Result<Vec<Row>> {
         let clients = self.clients().await?;
         for (n, client) in clients.iter().enumerate() {
             client.mkdir(&self.path(n, 0), false, 0o755).await?;
         }
         let mut rows = vec![];
         let (mut made, mut renamed) = (vec![0; clients.len()], vec![0; clients.len()]);
-        for (kind, deed) in deeds {
-            let at_once = if *deed == FileOp::Look { LOOKUP_DEPTH } else { 1 };
+        for (kind, op) in phases {
+            let at_once = if *op == FileOp::Lookup { LOOKUP_DEPTH } else { 1 };
             let done: Vec<_> = clients.iter().map(|_| Arc::new(AtomicU64::new(0))).collect();
             let mut workers = vec![];
             for (n, client) in clients.iter().enumerate() {
-                workers.extend((0..at_once).map(|_| Names {
+                workers.extend((0..at_once).map(|_| FileOpWorker {
                     client: client.clone(),
                     dir: self.path(n, 0),
-                    content: noise(bytes as usize, n as u64),
-                    deed: *deed,
+                    content: random_bytes(bytes as usize, n as u64),
+                    op: *op,
                     done: done[n].clone(),
                     files: made[n],
                     renamed: renamed[n],
@@ -225,8 +229,8 @@ impl JobContext<'_> {
             }
             rows.extend(drive(name, &[kind], self.plan, workers).await?);
             let done = || done.iter().map(|done| done.load(Ordering::Relaxed)).collect();
-            match deed {
-                FileOp::Make => made = done(),
+            match op {
+                FileOp::Create => made = done(),
                 FileOp::Rename => renamed = done(),
                 _ => {}
             }
@@ -243,7 +247,7 @@ async fn close(clients: Vec<Client>) {
 }
 
 /// Random data, which no layer can compress or deduplicate.
-pub(crate) fn noise(len: usize, seed: u64) -> Bytes {
+pub(crate) fn random_bytes(len: usize, seed: u64) -> Bytes {
     let mut bytes = vec![0; len];
     StdRng::seed_from_u64(seed).fill(&mut bytes[..]);
     bytes.into()
@@ -296,7 +300,7 @@ impl Worker for Append {
 }
 
 /// Reads and writes random blocks of a file.
-struct Blocks {
+struct RandomIoWorker {
     file: OpenFile,
     rng: StdRng,
     data: Bytes,
@@ -306,7 +310,7 @@ struct Blocks {
     writes: f64,
 }
 
-impl Worker for Blocks {
+impl Worker for RandomIoWorker {
     async fn step(&mut self) -> anyhow::Result<Option<FinishedOp>> {
         let bytes = self.data.len() as u64;
         let at = self.rng.random_range(0..self.blocks) * bytes;
@@ -324,19 +328,19 @@ impl Worker for Blocks {
 /// An operation on small files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum FileOp {
-    Make,
+    Create,
     Read,
-    Look,
+    Lookup,
     Rename,
     Remove,
 }
 
 /// Carries out one kind of operation on one file after another.
-struct Names {
+struct FileOpWorker {
     client: Client,
     dir: Vec<u8>,
     content: Bytes,
-    deed: FileOp,
+    op: FileOp,
     /// Number of files that this client has handled, including those in progress.
     done: Arc<AtomicU64>,
     /// Number of files.
@@ -345,26 +349,26 @@ struct Names {
     renamed: u64,
 }
 
-impl Names {
+impl FileOpWorker {
     fn path(&self, n: u64, renamed: bool) -> Vec<u8> {
         [&self.dir, format!("/{n}{}", if renamed { "r" } else { "" }).as_bytes()].concat()
     }
 }
 
-impl Worker for Names {
+impl Worker for FileOpWorker {
     async fn step(&mut self) -> anyhow::Result<Option<FinishedOp>> {
         let n = self.done.fetch_add(1, Ordering::Relaxed);
-        let is_once_per_file = matches!(self.deed, FileOp::Rename | FileOp::Remove);
-        if self.files == 0 && self.deed != FileOp::Make || n >= self.files && is_once_per_file {
+        let is_once_per_file = matches!(self.op, FileOp::Rename | FileOp::Remove);
+        if self.files == 0 && self.op != FileOp::Create || n >= self.files && is_once_per_file {
             self.done.fetch_sub(1, Ordering::Relaxed);
             return Ok(None);
         }
         let mut bytes = 0;
-        match self.deed {
-            FileOp::Make if self.content.is_empty() => {
+        match self.op {
+            FileOp::Create if self.content.is_empty() => {
                 self.client.create(&self.path(n, false), true).await?;
             }
-            FileOp::Make => {
+            FileOp::Create => {
                 self.client.create_with(&self.path(n, false), &self.content).await?;
                 bytes = self.content.len() as u64;
             }
@@ -372,7 +376,7 @@ impl Worker for Names {
                 let file = self.client.open(&self.path(n % self.files, false)).await?;
                 bytes = file.read_at(0, file.len()).await?.len() as u64;
             }
-            FileOp::Look => {
+            FileOp::Lookup => {
                 self.client.lookup(&self.path(n % self.files, false)).await?;
             }
             FileOp::Rename => self.client.rename(&self.path(n, false), &self.path(n, true), false).await?,

@@ -35,16 +35,16 @@ use std::time::{Duration, Instant};
 /// Time limit for a started cluster to become healthy.
 pub const HEALTHY_WITHIN: Duration = Duration::from_secs(60);
 /// Interval at which a start checks whether the masters have registered a chunkserver.
-const REGISTERED_AGAIN: Duration = Duration::from_millis(2);
+const REGISTRATION_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// A chunkserver of an existing cluster that is not registered after this time has lost its data.
 const REGISTERED_WITHIN: Duration = Duration::from_secs(20);
 /// If an address is in use for this long while no master holds the directory's lock, another program uses it.
-const FOREIGN_AFTER: Duration = Duration::from_millis(300);
+const ADDRESS_IN_USE_TIMEOUT: Duration = Duration::from_millis(300);
 /// Time limit for the end of a killed worker. It ends later only if its disk hangs.
 const KILLED_WITHIN: Duration = Duration::from_secs(1);
 /// How long to retry the cluster's lock. Status checks hold it more briefly, so a longer holder is running
 /// the cluster.
-const LOOKED_WITHIN: Duration = Duration::from_millis(300);
+const LOCK_TIMEOUT: Duration = Duration::from_millis(300);
 /// The lock file of the process that runs the cluster. It contains the pid.
 const LOCK: &str = "up.lock";
 /// Time limit for processes to stop before they are killed.
@@ -154,13 +154,13 @@ impl Cluster {
             layout::make(&dir, spec, binary, net.as_ref())?;
         }
         join::remove_leftovers(&dir);
-        let told = moved::adopt(&dir, &layout::names(&dir)?)?;
-        Ok(Cluster { dir, binary: binary.into(), processes: vec![], net, notices: told, lock })
+        let notices = moved::fix_data_paths(&dir, &layout::names(&dir)?)?;
+        Ok(Cluster { dir, binary: binary.into(), processes: vec![], net, notices, lock })
     }
 
     /// Records that the new cluster has got its first settings.
     pub fn record_setup_done(&self) -> std::io::Result<()> {
-        match std::fs::remove_file(self.dir.join(layout::UNSETTLED)) {
+        match std::fs::remove_file(self.dir.join(layout::SETUP_PENDING_FILE)) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
             done => done,
         }
@@ -231,7 +231,7 @@ impl Cluster {
         for name in self.names()? {
             self.start(&name)?;
             while !self.may_start_next(&name, end)? {
-                std::thread::sleep(REGISTERED_AGAIN);
+                std::thread::sleep(REGISTRATION_POLL_INTERVAL);
             }
         }
         Ok(())
@@ -246,7 +246,7 @@ impl Cluster {
             // Only a new cluster waits: on a restart, a chunkserver that has lost its data must not block the
             // other servers.
             while is_new && !self.may_start_next(&name, end)? {
-                tokio::time::sleep(REGISTERED_AGAIN).await;
+                tokio::time::sleep(REGISTRATION_POLL_INTERVAL).await;
             }
         }
         Ok(())
@@ -301,7 +301,7 @@ impl Cluster {
             };
             let lock = self.dir.join(&name).join("data/LOCK");
             let is_locked = || File::open(&lock).is_ok_and(|lock| lock.try_lock().is_err());
-            let end = Instant::now() + FOREIGN_AFTER;
+            let end = Instant::now() + ADDRESS_IN_USE_TIMEOUT;
             while ports::is_taken(&addr) && !is_locked() {
                 if Instant::now() > end {
                     bail!(
@@ -468,7 +468,7 @@ impl Cluster {
         // The kernel kills the worker when its parent ends. A worker that waits for a hung disk ends only
         // after that.
         let began = Instant::now();
-        while worker.is_some_and(runs) && began.elapsed() < KILLED_WITHIN {
+        while worker.is_some_and(is_running) && began.elapsed() < KILLED_WITHIN {
             std::thread::sleep(Duration::from_millis(1));
         }
         Ok(())
@@ -500,7 +500,8 @@ impl Cluster {
     /// Updates `stores_on_disk` in each chunkserver's configuration, for its next start.
     pub fn set_stores_on_disk(&self, chunkservers: u32) -> anyhow::Result<()> {
         let names = self.chunkservers()?;
-        let (now, then) = (layout::shared_by(names.len() as u32), layout::shared_by(chunkservers));
+        let (now, then) =
+            (layout::stores_on_disk_line(names.len() as u32), layout::stores_on_disk_line(chunkservers));
         for name in names {
             let path = self.config_of(&name);
             let text = std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
@@ -512,16 +513,16 @@ impl Cluster {
     /// Stops a server, and kills it if it does not stop in time.
     pub fn stop_server(&mut self, name: &str) -> anyhow::Result<()> {
         timeline::failure(format!("{name} is stopped"));
-        self.end_those(|p| p.name == name)
+        self.stop_matching(|p| p.name == name)
     }
 
     /// Stops all servers, chunkservers first, and kills those that do not stop in time.
     pub fn stop_all(&mut self) -> anyhow::Result<()> {
-        self.end_those(|p| p.role == Role::Chunkserver)?;
-        self.end_those(|p| p.role == Role::Master)
+        self.stop_matching(|p| p.role == Role::Chunkserver)?;
+        self.stop_matching(|p| p.role == Role::Master)
     }
 
-    fn end_those(&mut self, which: impl Fn(&Process) -> bool) -> anyhow::Result<()> {
+    fn stop_matching(&mut self, which: impl Fn(&Process) -> bool) -> anyhow::Result<()> {
         let mut ending: Vec<Process> = self.processes.extract_if(.., |p| which(p)).collect();
         for p in &ending {
             signal(p.child.id(), "TERM")?;
@@ -569,7 +570,7 @@ pub fn child_of(pid: u32) -> Option<u32> {
 }
 
 /// Whether a process still runs.
-fn runs(pid: u32) -> bool {
+fn is_running(pid: u32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with(['Z', 'X']))
 }
@@ -600,7 +601,7 @@ fn lock(dir: &Path) -> anyhow::Result<File> {
     let mut lock = open.with_context(|| format!("open {}", path.display()))?;
     let began = Instant::now();
     while lock.try_lock().is_err() {
-        if began.elapsed() > LOOKED_WITHIN {
+        if began.elapsed() > LOCK_TIMEOUT {
             bail!(
                 "a cluster is already running in {}; `cairn down --dir {}` stops it, and another one needs another --dir",
                 dir.display(),
@@ -645,7 +646,7 @@ mod tests {
             looks.unlock().unwrap();
             match starts.join().unwrap() {
                 Ok(held) => break held,
-                Err(_) if began.elapsed() > LOOKED_WITHIN => assert!(stalls.next().is_some()),
+                Err(_) if began.elapsed() > LOCK_TIMEOUT => assert!(stalls.next().is_some()),
                 Err(error) => panic!("{error}"),
             }
         };

@@ -61,10 +61,18 @@ const fn drill(name: &'static str, kind: DrillKind, description: &'static str) -
 /// `disk-slow` also needs the block I/O controller of control groups version 1. `mount`, `files` and `crowd` need root and
 /// `/dev/fuse`.
 pub const DRILLS: &[Drill] = &[
-    drill("leader-kill", DrillKind::Leader, "kill -9 of the leading master"),
+    drill("leader-kill", DrillKind::LeaderKill, "kill -9 of the leading master"),
     drill("leader-pause", DrillKind::LeaderPause, "SIGSTOP of the leading master for 6 s"),
-    drill("masters-lost", DrillKind::TwoMasters, "kill -9 of two of three masters, which are back after 4 s"),
-    drill("rolling-restart", DrillKind::Rolling, "every server is stopped and started, one after another"),
+    drill(
+        "masters-lost",
+        DrillKind::TwoMastersKill,
+        "kill -9 of two of three masters, which are back after 4 s",
+    ),
+    drill(
+        "rolling-restart",
+        DrillKind::RollingRestart,
+        "every server is stopped and started, one after another",
+    ),
     drill("drain", DrillKind::Drain, "a chunkserver is drained, and then used again"),
     drill("grow", DrillKind::Grow, "an empty chunkserver joins full ones"),
     drill(
@@ -72,13 +80,13 @@ pub const DRILLS: &[Drill] = &[
         DrillKind::Aged,
         "uneven disks are filled, emptied, added, replaced and drained, with kills during moves and compaction",
     ),
-    drill("worker-kill", DrillKind::Worker, "kill -9 of a chunkserver's worker; its parent sees it"),
-    drill("server-kill", DrillKind::Server, "kill -9 of a chunkserver's parent; the worker dies with it"),
+    drill("worker-kill", DrillKind::WorkerKill, "kill -9 of a chunkserver's worker; its parent sees it"),
+    drill("server-kill", DrillKind::ServerKill, "kill -9 of a chunkserver's parent; the worker dies with it"),
     drill("server-pause", DrillKind::Pause, "SIGSTOP of a chunkserver's worker for 6 s"),
     drill("server-slow", DrillKind::Slow, "a chunkserver's worker runs for 20 ms of every 200, for 10 s"),
     drill(
         "server-away",
-        DrillKind::Away,
+        DrillKind::ServerAway,
         "a chunkserver is away for a minute of writes, and copies what it missed",
     ),
     drill(
@@ -110,7 +118,7 @@ pub const DRILLS: &[Drill] = &[
     ),
     drill(
         "busy-links",
-        DrillKind::Busy,
+        DrillKind::BusyLinks,
         "kill -9 of a chunkserver on links of 40 Mbit/s that a writer keeps full; it copies what it missed",
     ),
     drill(
@@ -118,17 +126,17 @@ pub const DRILLS: &[Drill] = &[
         DrillKind::BadCable,
         "a chunkserver's cable loses one packet in 20 each way, for 10 s",
     ),
-    drill("kill-all", DrillKind::Everything, "kill -9 of every process at once, then a start"),
+    drill("kill-all", DrillKind::KillAll, "kill -9 of every process at once, then a start"),
     drill(
         "power-loss",
-        DrillKind::Power,
+        DrillKind::PowerLoss,
         "kill -9 of every process at once, and their file system forgets what was not synced",
     ),
-    drill("disk-hang", DrillKind::Hang, "a chunkserver's disk completes no write for 6 s"),
+    drill("disk-hang", DrillKind::DiskHang, "a chunkserver's disk completes no write for 6 s"),
     drill("leader-disk-hang", DrillKind::LeaderHang, "the leading master's disk completes no write for 6 s"),
     drill("disk-slow", DrillKind::SlowDisk, "a chunkserver's disk does 20 writes a second, for 10 s"),
-    drill("disk-pulled", DrillKind::Pulled, "a chunkserver's disk answers every request with an error"),
-    drill("store-lost", DrillKind::Lost, "a chunkserver is killed and never comes back"),
+    drill("disk-pulled", DrillKind::DiskPulled, "a chunkserver's disk answers every request with an error"),
+    drill("store-lost", DrillKind::StoreLost, "a chunkserver is killed and never comes back"),
     drill(
         "coded-server-kill",
         DrillKind::Coded(CodedFault::ServerKill),
@@ -146,12 +154,12 @@ pub const DRILLS: &[Drill] = &[
     ),
     drill(
         "coded-power-loss",
-        DrillKind::Coded(CodedFault::Power),
+        DrillKind::Coded(CodedFault::PowerLoss),
         "as power-loss, while files are being coded and overwritten",
     ),
     drill(
         "append-storm",
-        DrillKind::Storm,
+        DrillKind::AppendStorm,
         "16 appenders, 100,000 records a repeat, while primaries and leaders are killed",
     ),
     drill(
@@ -161,7 +169,7 @@ pub const DRILLS: &[Drill] = &[
     ),
     drill(
         "many-chunks",
-        DrillKind::Many,
+        DrillKind::ManyChunks,
         "with a million chunks a chunkserver is killed and restarted, then the leader is killed (not of `all`)",
     ),
     drill(
@@ -196,43 +204,43 @@ impl Drill {
 
     /// Whether the drill needs a network namespace of its own.
     pub fn needs_network(&self) -> bool {
-        self.cuts_off() || matches!(self.kind, DrillKind::Busy | DrillKind::BadCable)
+        self.is_partition() || matches!(self.kind, DrillKind::BusyLinks | DrillKind::BadCable)
     }
 
-    fn cuts_off(&self) -> bool {
+    fn is_partition(&self) -> bool {
         use DrillKind::*;
         matches!(self.kind, Cut | CutLeader | CutRack | CutOneWay | CutPrimary | CutMasters)
     }
 
     /// Whether `cairn drill all` includes this drill.
     pub fn in_all(&self) -> bool {
-        !matches!(self.kind, DrillKind::Many | DrillKind::Crowd)
+        !matches!(self.kind, DrillKind::ManyChunks | DrillKind::Crowd)
     }
 
     fn puts(&self) -> Puts {
         match self.kind {
             DrillKind::Grow => Puts::SLOW,
-            DrillKind::Worker | DrillKind::Server => Puts::LONG,
+            DrillKind::WorkerKill | DrillKind::ServerKill => Puts::LONG,
             _ => Puts::USUAL,
         }
     }
 
     /// Whether clients may get errors, because all servers are down at the same time.
     fn errors_allowed(&self) -> bool {
-        matches!(self.kind, DrillKind::Everything | DrillKind::Power)
+        matches!(self.kind, DrillKind::KillAll | DrillKind::PowerLoss)
     }
 
     /// Whether the fault makes a server unresponsive for a while (partition, pause or hung disk) while the
     /// rest keeps working.
-    fn takes_a_server_away(&self) -> bool {
+    fn stalls_a_server(&self) -> bool {
         use DrillKind::*;
-        self.cuts_off() || matches!(self.kind, LeaderPause | Pause | Hang | LeaderHang)
+        self.is_partition() || matches!(self.kind, LeaderPause | Pause | DiskHang | LeaderHang)
     }
 
     /// How long the load continues after the fault.
-    fn after(&self) -> Duration {
+    fn load_time_after_fault(&self) -> Duration {
         match self.kind {
-            DrillKind::Everything | DrillKind::Power => Duration::from_millis(300),
+            DrillKind::KillAll | DrillKind::PowerLoss => Duration::from_millis(300),
             _ => Duration::from_millis(2500),
         }
     }
@@ -243,7 +251,7 @@ impl Drill {
                 "segment_bytes = 67108864\nlog_segment_bytes = 16777216\ncapacity_bytes = {}\n",
                 match self.kind {
                     DrillKind::Grow => grow::CAPACITY,
-                    DrillKind::Power => POWER_DISK_BYTES / 8,
+                    DrillKind::PowerLoss => POWER_DISK_BYTES / 8,
                     // 0: as much as the disk has.
                     _ => 0,
                 }
@@ -260,7 +268,7 @@ impl Drill {
 const SETTLE: Duration = Duration::from_millis(1000);
 
 /// Time limit after a fault until every chunk has all its replicas again.
-const WHOLE_WITHIN: Duration = Duration::from_secs(120);
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Time limit for removing the directory of a drill that was ended by a signal.
 const REMOVED_WITHIN: Duration = Duration::from_secs(10);
@@ -291,15 +299,15 @@ pub fn run<'a>(
                 DrillKind::FullDisk => full_disk::run(setup, &mut outcome).await,
                 DrillKind::Coded(fault) => coded::run(fault, setup, &mut outcome).await,
                 DrillKind::Aged => aged::run(setup, &mut outcome).await,
-                DrillKind::Away => away::run(setup, &mut outcome).await,
+                DrillKind::ServerAway => away::run(setup, &mut outcome).await,
                 DrillKind::Snapshots => snapshots::run(setup, &mut outcome).await,
                 DrillKind::Files => files::run(setup, &mut outcome).await,
                 DrillKind::Close => close::run(setup, &mut outcome).await,
                 DrillKind::Mounted => mounted::run(setup, &mut outcome).await,
-                DrillKind::Many => many::run(setup, &mut outcome).await,
+                DrillKind::ManyChunks => many::run(setup, &mut outcome).await,
                 DrillKind::Crowd => crowd::run(setup, &mut outcome).await,
                 DrillKind::Clients => clients::run(setup, &mut outcome).await,
-                DrillKind::Storm => storm::run(setup, &mut outcome).await,
+                DrillKind::AppendStorm => storm::run(setup, &mut outcome).await,
                 _ => under_load(drill, setup, &mut outcome).await,
             };
             if done.is_ok() {
@@ -313,10 +321,10 @@ pub fn run<'a>(
             let failed = |error| anyhow::anyhow!("{} in {}: {error:#}{left}", drill.name, dir.display());
             Ok(outcome.finish(done.map_err(failed)))
         };
-        let asked = crate::shutdown::shutdown_signal()?;
+        let shutdown = crate::shutdown::shutdown_signal()?;
         let signal = tokio::select! {
             done = course => return done,
-            signal = asked => signal,
+            signal = shutdown => signal,
         };
         // All processes have ended, and the disks are unmounted.
         if signal == SignalKind::interrupt() {
@@ -360,14 +368,14 @@ async fn under_load(drill: &Drill, setup: Setup<'_>, outcome: &mut Outcome) -> a
     let Setup { home, binary, repeats, disks: file_system } = setup;
     let spec = drill.spec();
     let net = match drill.kind {
-        DrillKind::Busy => Some(Net::shaped(spec.names(), vec![], BUSY_LINKS)?),
+        DrillKind::BusyLinks => Some(Net::shaped(spec.names(), vec![], BUSY_LINKS)?),
         _ if drill.needs_network() => Some(Net::new(spec.names())?),
         _ => None,
     };
     std::fs::create_dir_all(home)?;
     let (bytes, on_disks) = match drill.kind {
-        DrillKind::Power => (POWER_DISK_BYTES, vec![spec.names()]),
-        DrillKind::Pulled | DrillKind::Hang | DrillKind::SlowDisk => {
+        DrillKind::PowerLoss => (POWER_DISK_BYTES, vec![spec.names()]),
+        DrillKind::DiskPulled | DrillKind::DiskHang | DrillKind::SlowDisk => {
             (disk_faults::DISK_BYTES, vec![vec![disk_faults::VICTIM.to_owned()]])
         }
         DrillKind::LeaderHang => {
@@ -388,7 +396,7 @@ async fn under_load(drill: &Drill, setup: Setup<'_>, outcome: &mut Outcome) -> a
     // For 3 s after its start, a leader does not remove replicas of stores that have not registered yet.
     tokio::time::sleep(Duration::from_secs(3)).await;
     for round in 0..repeats {
-        let done = one(drill, &spec, &mut cluster, &disks, round, outcome).await;
+        let done = run_round(drill, &spec, &mut cluster, &disks, round, outcome).await;
         done.with_context(|| format!("round {round}"))?;
     }
     outcome.events = cluster.wait_until_healthy().await?.events(EventQuery::default()).await?.events;
@@ -397,7 +405,7 @@ async fn under_load(drill: &Drill, setup: Setup<'_>, outcome: &mut Outcome) -> a
     cluster.stop_all()
 }
 
-async fn one(
+async fn run_round(
     drill: &Drill,
     spec: &Spec,
     cluster: &mut Cluster,
@@ -411,19 +419,19 @@ async fn one(
     let settle = match drill.errors_allowed() {
         true => Duration::from_millis(rand::rng().random_range(50..800)),
         // Run longer, to get a baseline for the throughput during the fault.
-        false if drill.takes_a_server_away() => 3 * SETTLE,
+        false if drill.stalls_a_server() => 3 * SETTLE,
         false => SETTLE,
     };
     tokio::time::sleep(settle).await;
     if !matches!(drill.kind, DrillKind::Slow | DrillKind::SlowDisk | DrillKind::BadCable) {
-        load.mark();
+        load.mark_fault();
     }
     let struck = Instant::now();
     timeline::failure(drill.description);
     let mut down = vec![];
     match (drill.kind, disks.first()) {
         (DrillKind::Grow, _) => outcome.notes.push(grow::run(cluster, spec, &client, round).await?),
-        (DrillKind::Hang, Some(disk)) => disk_faults::hang(cluster, disk, &client).await?,
+        (DrillKind::DiskHang, Some(disk)) => disk_faults::hang(cluster, disk, &client).await?,
         (DrillKind::LeaderHang, _) => {
             let leader = leader(&client).await?;
             let its = disks.iter().find(|disk| disk.has_data_of(&leader));
@@ -431,12 +439,12 @@ async fn one(
             outcome.notes.push(disk_faults::hang_leader(its, &client).await?);
         }
         (DrillKind::SlowDisk, Some(disk)) => disk_faults::slow(cluster, disk, &client, &load).await?,
-        (DrillKind::Pulled, Some(disk)) => {
+        (DrillKind::DiskPulled, Some(disk)) => {
             outcome.notes.push(disk_faults::run(cluster, disk, &client).await?)
         }
-        (hit, _) => down = FaultContext { cluster, client: &client, load: &load }.inject(hit).await?,
+        (fault, _) => down = FaultContext { cluster, client: &client, load: &load }.inject(fault).await?,
     }
-    if drill.takes_a_server_away() {
+    if drill.stalls_a_server() {
         load.mark_end_of_fault();
         timeline::after_failure(MarkKind::Step, "the failure is over");
     }
@@ -450,23 +458,23 @@ async fn one(
         cluster.wait_until_healthy().await?;
         outcome.recovery.push(began.elapsed());
     }
-    tokio::time::sleep(drill.after()).await;
-    for name in down.iter().filter(|_| drill.kind != DrillKind::Lost) {
+    tokio::time::sleep(drill.load_time_after_fault()).await;
+    for name in down.iter().filter(|_| drill.kind != DrillKind::StoreLost) {
         cluster.start(name)?;
     }
-    let Report { during_fault, sides, acked, registers, .. } = load.stop().await?;
+    let Report { during_fault, op_stats, acked, registers, .. } = load.stop().await?;
     outcome.count(load::LINEARIZABLE, registers.check(cluster.dir())?);
     let client = match drill.kind {
-        DrillKind::Lost => client,
+        DrillKind::StoreLost => client,
         _ => cluster.wait_until_healthy().await?,
     };
     wait_until_repaired(&client).await?;
     outcome.repair_times.push(struck.elapsed());
-    outcome.add_sides(sides);
+    outcome.add_op_stats(op_stats);
     during_fault.into_iter().for_each(|(kind, percent)| outcome.add_load_during_fault(kind, percent));
     outcome.count("operations acknowledged", acked.len() as u64);
     outcome.count("operations verified", load::verify(&client, &plan, &acked).await?);
-    for name in down.iter().filter(|_| drill.kind == DrillKind::Lost) {
+    for name in down.iter().filter(|_| drill.kind == DrillKind::StoreLost) {
         cluster.start(name)?;
     }
     client.unlink(&plan.dir, true).await.context("remove the drill's files")?;
@@ -481,7 +489,7 @@ async fn kill_and_report(cluster: &mut Cluster, name: &str) -> anyhow::Result<()
 }
 
 /// The number in an environment variable.
-fn number(name: &str, default: impl FnOnce() -> u64) -> anyhow::Result<u64> {
+fn env_number(name: &str, default: impl FnOnce() -> u64) -> anyhow::Result<u64> {
     match std::env::var(name) {
         Ok(number) => number.parse().with_context(|| format!("{name} is a number")),
         Err(_) => Ok(default()),

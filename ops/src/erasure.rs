@@ -12,9 +12,9 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 /// Time limit for each wait.
-const WITHIN: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// Pause between two polls.
-const AGAIN: Duration = Duration::from_millis(20);
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A small cluster for `4+2`. Each of its seven chunkservers is a rack, so the spare one can replace any other.
 pub fn spec(masters: u32) -> Spec {
@@ -26,8 +26,8 @@ pub async fn code_at_once(client: &Client, directory: &[u8]) -> anyhow::Result<(
     let began = Instant::now();
     // The masters switch to their latest state machine version a second after their first start.
     while !client.status().await?.has(Feature::Erasure) {
-        ensure!(began.elapsed() < WITHIN, "the masters keep a state machine version without strips");
-        tokio::time::sleep(AGAIN).await;
+        ensure!(began.elapsed() < TIMEOUT, "the masters keep a state machine version without strips");
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
     let policy = ErasurePolicy::On { code: "4+2".parse().map_err(anyhow::Error::msg)?, after_ms: 0 };
     Ok(client.set_erasure(directory, Some(policy)).await?)
@@ -51,12 +51,12 @@ pub async fn wait_for_chunks(
         let chunks = chunks(client, path).await?;
         let Some(late) = chunks.iter().find(|config| !is_done(config)) else { return Ok(chunks) };
         ensure!(
-            began.elapsed() < WITHIN,
+            began.elapsed() < TIMEOUT,
             "{} still has {late:?}; {:?}",
             String::from_utf8_lossy(path),
             client.erasure(path).await?
         );
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -73,8 +73,8 @@ pub async fn wait_until_settled(client: &Client) -> anyhow::Result<()> {
         if jobs + repairs == 0 {
             return Ok(());
         }
-        ensure!(began.elapsed() < WITHIN, "{jobs} jobs and {repairs} repairs do not end");
-        tokio::time::sleep(AGAIN).await;
+        ensure!(began.elapsed() < TIMEOUT, "{jobs} jobs and {repairs} repairs do not end");
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -85,7 +85,7 @@ pub fn sum_of_stores(cluster: &Cluster, metric: &Metric) -> anyhow::Result<u64> 
         let addr =
             cluster.chunkserver_config(name)?.http.with_context(|| format!("{name} has no metrics"))?;
         let (mut stream, mut page) = (TcpStream::connect(&addr)?, String::new());
-        stream.set_read_timeout(Some(WITHIN))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         stream.write_all(format!("GET /metrics HTTP/1.1\r\nHost: {addr}\r\n\r\n").as_bytes())?;
         stream.read_to_string(&mut page)?;
         let values = page
@@ -100,8 +100,8 @@ pub fn sum_of_stores(cluster: &Cluster, metric: &Metric) -> anyhow::Result<u64> 
 pub async fn declare_lost(client: &Client, store: StoreId) -> anyhow::Result<()> {
     let began = Instant::now();
     while client.stores().await?.iter().any(|info| info.store == store && info.up) {
-        ensure!(began.elapsed() < WITHIN, "{store} stays in service");
-        tokio::time::sleep(AGAIN).await;
+        ensure!(began.elapsed() < TIMEOUT, "{store} stays in service");
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
     Ok(client.give_up(store).await?)
 }

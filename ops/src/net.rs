@@ -9,18 +9,18 @@ use std::path::Path;
 use std::process::Command;
 
 /// Set in a process that already runs in a network namespace of its own.
-const INSIDE: &str = "CAIRN_OWN_NETWORK";
+const IN_NAMESPACE_VARIABLE: &str = "CAIRN_OWN_NETWORK";
 /// Directory where `ip netns` keeps the names of namespaces. The process has a mount namespace, and mounts
 /// its own directory there.
 const NAMES: &str = "/run/netns";
 const BRIDGE: &str = "cairn0";
 /// A hardware address that no host has. Packets to it are lost without an error.
-const NOBODY: &str = "02:00:00:00:00:fe";
+const BLACKHOLE_MAC: &str = "02:00:00:00:00:fe";
 
 /// Starts this program again with the same arguments, in network and mount namespaces of its own. Returns at
 /// once if it already runs there, and otherwise only after an error.
 pub fn enter_namespace() -> anyhow::Result<()> {
-    if std::env::var_os(INSIDE).is_some() {
+    if std::env::var_os(IN_NAMESPACE_VARIABLE).is_some() {
         std::fs::create_dir_all(NAMES)
             .with_context(|| format!("this drill needs root, or the directory {NAMES}"))?;
         tool("mount", &["-t", "tmpfs", "tmpfs", NAMES])?;
@@ -31,7 +31,11 @@ pub fn enter_namespace() -> anyhow::Result<()> {
     if !is_root() {
         command.arg("--map-root-user");
     }
-    command.arg("--").arg(std::env::current_exe()?).args(std::env::args_os().skip(1)).env(INSIDE, "1");
+    command
+        .arg("--")
+        .arg(std::env::current_exe()?)
+        .args(std::env::args_os().skip(1))
+        .env(IN_NAMESPACE_VARIABLE, "1");
     Err(command.exec()).context("start unshare (of util-linux): this drill needs a network of its own")
 }
 
@@ -149,7 +153,19 @@ impl Net {
         let to = self.addr(to).to_string();
         tool(
             "ip",
-            &["-n", from, "neigh", "replace", &to, "lladdr", NOBODY, "dev", "eth0", "nud", "permanent"],
+            &[
+                "-n",
+                from,
+                "neigh",
+                "replace",
+                &to,
+                "lladdr",
+                BLACKHOLE_MAC,
+                "dev",
+                "eth0",
+                "nud",
+                "permanent",
+            ],
         )
     }
 

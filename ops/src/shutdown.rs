@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Interval at which the parent process is checked.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Waits until this process is asked to end, by Ctrl-C, by `kill`, or because its terminal closes. Signals
 /// that were ignored from the start, as with nohup(1), stay ignored. Signals after this call are noticed even
@@ -52,7 +52,7 @@ pub fn end_with_parent() -> io::Result<()> {
         // When the parent has ended, another process becomes the parent. The kernel's own signal
         // (PR_SET_PDEATHSIG) would come too early, when the parent's thread that started this process ends.
         while getppid() == parent {
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
         if let Err(error) = kill_process(getpid(), Signal::TERM) {
             tracing::warn!(%error, "the parent process has ended; continuing");

@@ -10,7 +10,7 @@ pub const PAUSE_MIN: Duration = Duration::from_millis(500);
 /// Operations are counted in periods of this length.
 pub const SLOT: Duration = Duration::from_millis(100);
 /// Marks of one kind within this time count as one.
-const SAME_MOMENT: Duration = Duration::from_millis(300);
+const MARK_MERGE_WINDOW: Duration = Duration::from_millis(300);
 
 static CURRENT: Mutex<Option<Timeline>> = Mutex::new(None);
 
@@ -56,7 +56,7 @@ pub struct Timeline {
     begun: u64,
 }
 
-fn with<T>(work: impl FnOnce(&mut Timeline) -> T) -> Option<T> {
+fn with_current<T>(work: impl FnOnce(&mut Timeline) -> T) -> Option<T> {
     CURRENT.lock().expect("never poisoned").as_mut().map(work)
 }
 
@@ -72,13 +72,13 @@ pub fn end() -> Timeline {
 
 /// Records an injected fault.
 pub fn failure(text: impl Into<String>) {
-    with(|timeline| timeline.mark_now(MarkKind::Failure, text.into()));
+    with_current(|timeline| timeline.mark_now(MarkKind::Failure, text.into()));
 }
 
 /// Records a step or a repair, but only while a failure is unrepaired. This leaves out the start of a new
 /// cluster.
 pub fn after_failure(kind: MarkKind, text: impl Into<String>) {
-    with(|timeline| {
+    with_current(|timeline| {
         if timeline.marks.last().is_some_and(|last| last.kind != MarkKind::Repair) {
             timeline.mark_now(kind, text.into());
         }
@@ -86,14 +86,14 @@ pub fn after_failure(kind: MarkKind, text: impl Into<String>) {
 }
 
 /// Returns the kinds of operations that are stalled now, and the pauses that ended later than `after`.
-pub fn look(after: Duration) -> (BTreeSet<&'static str>, Vec<Pause>) {
-    let look = |timeline: &mut Timeline| {
+pub fn stalls_and_pauses(after: Duration) -> (BTreeSet<&'static str>, Vec<Pause>) {
+    let stalls_and_pauses = |timeline: &mut Timeline| {
         let now = timeline.now();
         let waiting = timeline.running.values().take_while(|(_, began)| now - *began >= PAUSE_MIN);
         let first = timeline.pauses.partition_point(|pause| pause.to <= after);
         (waiting.map(|(kind, _)| *kind).collect(), timeline.pauses[first..].to_vec())
     };
-    with(look).unwrap_or_default()
+    with_current(stalls_and_pauses).unwrap_or_default()
 }
 
 /// An operation of a client that is under way. If it is dropped, it has failed.
@@ -106,7 +106,7 @@ pub struct Operation {
 impl Operation {
     /// Records the start of an operation.
     pub fn begin(kind: &'static str) -> Operation {
-        let number = with(|timeline| {
+        let number = with_current(|timeline| {
             let now = timeline.now();
             timeline.begun += 1;
             timeline.running.insert(timeline.begun, (kind, now));
@@ -121,7 +121,7 @@ impl Operation {
 
     /// Records the operation's success, and returns its duration.
     pub fn done(self) -> Duration {
-        with(|timeline| {
+        with_current(|timeline| {
             let slot = (timeline.now().as_millis() / SLOT.as_millis()) as usize;
             let counts = timeline.counts.entry(self.kind).or_default();
             counts.resize(counts.len().max(slot + 1), 0);
@@ -133,7 +133,7 @@ impl Operation {
 
 impl Drop for Operation {
     fn drop(&mut self) {
-        with(|timeline| {
+        with_current(|timeline| {
             if let Some((kind, from)) = self.number.and_then(|number| timeline.running.remove(&number)) {
                 let to = timeline.now();
                 timeline.add_wait(kind, from, to);
@@ -150,7 +150,7 @@ impl Timeline {
     fn mark_now(&mut self, kind: MarkKind, text: String) {
         let at = self.now();
         match self.marks.last_mut() {
-            Some(last) if last.kind == kind && at - last.at < SAME_MOMENT => {
+            Some(last) if last.kind == kind && at - last.at < MARK_MERGE_WINDOW => {
                 last.text += &format!("; {text}")
             }
             _ => self.marks.push(Mark { at, kind, text }),

@@ -10,7 +10,7 @@ mod masters;
 mod mount;
 mod programs;
 
-use crate::run::{Failure, quietly};
+use crate::run::{Failure, catch_panic};
 use crate::write_behind::scheduler::{Process, Scheduler};
 use common::wire::client_master::Attr;
 use common::wire::path::{entry_path, inode_path};
@@ -25,13 +25,13 @@ use std::future::Future;
 use std::rc::Rc;
 
 /// Number of recent lines that the trace keeps.
-const TRACE: usize = 200;
+const TRACE_LINES_MAX: usize = 200;
 
 /// The parameters of a run, drawn from its seed.
 struct Plan {
     mounts: u64,
     /// Whether the run has no faults, so that no change has to wait for a lease to expire.
-    is_calm: bool,
+    is_fault_free: bool,
     length: Time,
     bounds: CacheBounds,
     /// Longest pause of a program between two calls, in milliseconds.
@@ -45,7 +45,7 @@ impl Plan {
         let hot_ms = if tasks.chance(0.5) { tasks.random(1000..3000) } else { 0 };
         Plan {
             mounts: tasks.random(2..6),
-            is_calm: tasks.chance(0.3),
+            is_fault_free: tasks.chance(0.3),
             length: Time(0) + Span::from_ms(tasks.random(3000..8000)),
             bounds: CacheBounds {
                 pairs: if is_small { 8 } else { 1000 },
@@ -72,10 +72,10 @@ struct World {
     /// The latest position that a finished call has seen.
     seen: Cell<usize>,
     /// When a kernel last had to wait for the lock of a directory before it could invalidate a name.
-    blocked: Cell<Time>,
+    last_blocked_at: Cell<Time>,
     /// Partitioned processes, and when each partition ends.
-    cut: RefCell<BTreeMap<Process, Time>>,
-    done: Cell<Done>,
+    partitioned_until: RefCell<BTreeMap<Process, Time>>,
+    done: Cell<Stats>,
     trace: RefCell<VecDeque<String>>,
 }
 
@@ -88,16 +88,16 @@ struct Call {
 }
 
 impl World {
-    fn note(&self, what: impl FnOnce() -> String) {
+    fn add_trace(&self, what: impl FnOnce() -> String) {
         let mut trace = self.trace.borrow_mut();
-        if trace.len() == TRACE {
+        if trace.len() == TRACE_LINES_MAX {
             trace.pop_front();
         }
         let now = self.tasks.now().0;
         trace.push_back(format!("{:>6}.{:03} ms  {}", now / 1_000_000, now / 1000 % 1000, what()));
     }
 
-    fn count(&self, how: impl FnOnce(&mut Done)) {
+    fn count(&self, how: impl FnOnce(&mut Stats)) {
         let mut done = self.done.get();
         how(&mut done);
         self.done.set(done);
@@ -107,13 +107,17 @@ impl World {
 
     /// Sends a request to the leader, and waits for the answer until `limit` has passed. Messages are lost, late, and
     /// repeated.
-    async fn ask<T: 'static, F>(self: &Rc<Self>, limit: Span, serve: impl Fn(Rc<World>) -> F) -> Option<T>
+    async fn send_request<T: 'static, F>(
+        self: &Rc<Self>,
+        limit: Span,
+        serve: impl Fn(Rc<World>) -> F,
+    ) -> Option<T>
     where
         F: Future<Output = Option<T>> + 'static,
     {
         let reply = Rc::new(RefCell::new(None));
-        let (asks, by) = (self.tasks.current(), self.tasks.process());
-        let copies = if !self.plan.is_calm && self.tasks.chance(0.02) { 2 } else { 1 };
+        let (requester, by) = (self.tasks.current(), self.tasks.process());
+        let copies = if !self.plan.is_fault_free && self.tasks.chance(0.02) { 2 } else { 1 };
         for _ in 0..copies {
             let (world, reply, served) = (self.clone(), reply.clone(), serve(self.clone()));
             self.tasks.spawn(0, async move {
@@ -125,7 +129,7 @@ impl World {
                 world.transmit().await;
                 if !world.is_lost(by) {
                     reply.borrow_mut().get_or_insert(answer);
-                    world.tasks.wake(asks);
+                    world.tasks.wake(requester);
                 }
             });
         }
@@ -137,12 +141,13 @@ impl World {
     }
 
     fn is_lost(&self, by: Process) -> bool {
-        let is_cut = self.cut.borrow().get(&by).is_some_and(|until| self.tasks.now() < *until);
-        is_cut || !self.plan.is_calm && self.tasks.chance(0.002)
+        let is_partitioned =
+            self.partitioned_until.borrow().get(&by).is_some_and(|until| self.tasks.now() < *until);
+        is_partitioned || !self.plan.is_fault_free && self.tasks.chance(0.002)
     }
 
     async fn transmit(&self) {
-        let is_late = !self.plan.is_calm && self.tasks.chance(0.01);
+        let is_late = !self.plan.is_fault_free && self.tasks.chance(0.01);
         let late = if is_late { 1_500_000_000 } else { 500_000 };
         self.tasks.sleep(Span(self.tasks.random(50_000..late))).await;
     }
@@ -206,7 +211,7 @@ impl World {
 
 /// Counts of a finished run.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Done {
+pub struct Stats {
     /// Names and attributes that programs have read.
     pub reads: u64,
     /// Reads served from the kernel's cache.
@@ -219,10 +224,10 @@ pub struct Done {
     pub drops: u64,
 }
 
-impl std::ops::Add for Done {
-    type Output = Done;
-    fn add(self, more: Done) -> Done {
-        Done {
+impl std::ops::Add for Stats {
+    type Output = Stats;
+    fn add(self, more: Stats) -> Stats {
+        Stats {
             reads: self.reads + more.reads,
             by_kernel: self.by_kernel + more.by_kernel,
             by_mount: self.by_mount + more.by_mount,
@@ -236,7 +241,7 @@ impl std::ops::Add for Done {
 ///
 /// # Errors
 /// A guarantee is broken.
-pub fn run(seed: u64) -> Result<Done, Failure> {
+pub fn run(seed: u64) -> Result<Stats, Failure> {
     let tasks = Scheduler::new(seed);
     let plan = Plan::new(&tasks);
     let world = Rc::new(World {
@@ -246,12 +251,12 @@ pub fn run(seed: u64) -> Result<Done, Failure> {
         states: RefCell::default(),
         positions: RefCell::default(),
         seen: Cell::new(0),
-        blocked: Cell::new(Time(0)),
-        cut: RefCell::default(),
+        last_blocked_at: Cell::new(Time(0)),
+        partitioned_until: RefCell::default(),
         done: Cell::default(),
         trace: RefCell::default(),
     });
-    let outcome = quietly(|| {
+    let outcome = catch_panic(|| {
         programs::run(&world);
         world.masters.borrow().state.check();
         world.done.get()

@@ -15,18 +15,18 @@ const SECTOR: usize = 512;
 const PAGE: usize = 4096;
 
 /// Probability that a read fails once.
-const READ_FAILS: f64 = 0.02;
+const READ_ERROR_CHANCE: f64 = 0.02;
 
 const ZEROS: [u8; PAGE] = [0; PAGE];
 
 /// The content of a file. Pages that were never written are zeros and take no memory.
 #[derive(Clone, Debug, Default, Hash)]
-struct Sparse {
+struct SparseFile {
     pages: BTreeMap<u64, Arc<[u8]>>,
     len: u64,
 }
 
-impl Sparse {
+impl SparseFile {
     fn put(&mut self, offset: u64, data: &[u8]) {
         self.len = self.len.max(offset + data.len() as u64);
         let mut data = data;
@@ -61,16 +61,16 @@ impl Sparse {
 #[derive(Clone, Debug, Default, Hash)]
 struct FileBytes {
     /// The content that reads return.
-    seen: Sparse,
+    visible: SparseFile,
     /// The content that survives any power failure.
-    durable: Sparse,
+    durable: SparseFile,
 }
 
 #[derive(Clone, Debug, Default)]
 pub struct MemDisk {
     files: BTreeMap<FileRef, FileBytes>,
     /// Writes that were submitted, but are not durable yet: file, offset, data.
-    loose: Vec<(FileRef, u64, Bytes)>,
+    unflushed: Vec<(FileRef, u64, Bytes)>,
     /// Writes in progress (`begin`).
     begun: BTreeMap<Token, DiskOp>,
     /// Pages that have had a transient read error. A page fails at most once.
@@ -88,16 +88,16 @@ pub struct MemDisk {
 /// Two disks are equal if they have the same content, and the same part of it is durable.
 impl Hash for MemDisk {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        (&self.files, &self.loose, &self.released).hash(state);
+        (&self.files, &self.unflushed, &self.released).hash(state);
     }
 }
 
 impl MemDisk {
     /// Adds a durable file: `bytes`, followed by zeros up to `len`.
     pub fn with_file(mut self, file: FileRef, bytes: &[u8], len: u64) -> MemDisk {
-        let mut seen = Sparse { len, ..Sparse::default() };
-        seen.put(0, bytes);
-        self.files.insert(file, FileBytes { durable: seen.clone(), seen });
+        let mut visible = SparseFile { len, ..SparseFile::default() };
+        visible.put(0, bytes);
+        self.files.insert(file, FileBytes { durable: visible.clone(), visible });
         self
     }
 
@@ -113,7 +113,7 @@ impl MemDisk {
         if let DiskKind::Read { offset, len } = op.kind {
             let file = op.file;
             let pages = || pages(offset, len as usize).map(move |page| (file, page));
-            if rng.random_bool(READ_FAILS) && !pages().any(|page| self.failed_once.contains(&page)) {
+            if rng.random_bool(READ_ERROR_CHANCE) && !pages().any(|page| self.failed_once.contains(&page)) {
                 self.failed_once.extend(pages());
                 return DiskDone { token: op.token, result: Err("input/output error, once".into()) };
             }
@@ -137,16 +137,16 @@ impl MemDisk {
             DiskKind::Allocate { len } => match (file, self.segments_max) {
                 (FileRef::Extents(n), Some(max)) if n >= max => Err("no space left on device".into()),
                 _ => {
-                    let zeros = Sparse { len, ..Sparse::default() };
-                    self.files.insert(file, FileBytes { seen: zeros.clone(), durable: zeros });
-                    self.loose.retain(|(of, ..)| *of != file);
+                    let zeros = SparseFile { len, ..SparseFile::default() };
+                    self.files.insert(file, FileBytes { visible: zeros.clone(), durable: zeros });
+                    self.unflushed.retain(|(of, ..)| *of != file);
                     self.released.remove(&file);
                     Ok(Bytes::new())
                 }
             },
             DiskKind::Release => {
-                self.files.entry(file).or_default().seen = Sparse::default();
-                self.loose.retain(|(of, ..)| *of != file);
+                self.files.entry(file).or_default().visible = SparseFile::default();
+                self.unflushed.retain(|(of, ..)| *of != file);
                 self.released.insert(file);
                 Ok(Bytes::new())
             }
@@ -169,19 +169,19 @@ impl MemDisk {
 
     /// Data of a file, with zeros beyond its end.
     pub fn read(&self, file: FileRef, offset: u64, len: u32) -> Bytes {
-        let bytes = self.files.get(&file).map(|f| f.seen.get(offset, len as usize));
+        let bytes = self.files.get(&file).map(|f| f.visible.get(offset, len as usize));
         bytes.unwrap_or_else(|| vec![0; len as usize]).into()
     }
 
     fn write(&mut self, file: FileRef, offset: u64, data: Bytes, durable: bool) {
         let bytes = self.files.entry(file).or_default();
         // Writes must stay within the preallocated segment, which could not grow on a full disk.
-        let has_room = offset + data.len() as u64 <= bytes.seen.len;
+        let has_free_space = offset + data.len() as u64 <= bytes.visible.len;
         assert!(
-            has_room || !matches!(file, FileRef::Extents(_)),
+            has_free_space || !matches!(file, FileRef::Extents(_)),
             "{file:?} has no room for bytes at {offset}"
         );
-        bytes.seen.put(offset, &data);
+        bytes.visible.put(offset, &data);
         // Disks replace a bad sector when it is written.
         for page in pages(offset, data.len()) {
             self.unreadable.remove(&(file, page));
@@ -191,7 +191,7 @@ impl MemDisk {
             bytes.durable.put(offset, &data);
             self.flushes += 1;
         } else {
-            self.loose.push((file, offset, data));
+            self.unflushed.push((file, offset, data));
         }
     }
 
@@ -199,9 +199,9 @@ impl MemDisk {
     fn sync(&mut self, file: FileRef) {
         let FileBytes { durable, .. } = self.files.entry(file).or_default();
         if self.released.remove(&file) {
-            *durable = Sparse::default();
+            *durable = SparseFile::default();
         }
-        for (_, offset, data) in self.loose.extract_if(.., |(of, ..)| *of == file) {
+        for (_, offset, data) in self.unflushed.extract_if(.., |(of, ..)| *of == file) {
             durable.put(offset, &data);
         }
         self.flushes += 1;
@@ -210,9 +210,9 @@ impl MemDisk {
     /// Makes all files durable.
     pub fn sync_all(&mut self) {
         for file in std::mem::take(&mut self.released) {
-            self.files.entry(file).or_default().durable = Sparse::default();
+            self.files.entry(file).or_default().durable = SparseFile::default();
         }
-        for (file, offset, data) in std::mem::take(&mut self.loose) {
+        for (file, offset, data) in std::mem::take(&mut self.unflushed) {
             self.files.entry(file).or_default().durable.put(offset, &data);
         }
         self.flushes += 1;
@@ -222,11 +222,11 @@ impl MemDisk {
     pub fn lose_unflushed(&mut self) {
         for file in std::mem::take(&mut self.released) {
             let bytes = self.files.entry(file).or_default();
-            bytes.seen = bytes.durable.clone();
+            bytes.visible = bytes.durable.clone();
         }
-        for (file, offset, data) in std::mem::take(&mut self.loose) {
+        for (file, offset, data) in std::mem::take(&mut self.unflushed) {
             let bytes = self.files.entry(file).or_default();
-            bytes.seen.put(offset, &bytes.durable.get(offset, data.len()));
+            bytes.visible.put(offset, &bytes.durable.get(offset, data.len()));
         }
     }
 
@@ -241,12 +241,12 @@ impl MemDisk {
 
     /// Simulates a power failure. Of each write that was not flushed, all, nothing or some sectors survive.
     pub fn power_lost(&mut self, rng: &mut StdRng) {
-        let mut loose = std::mem::take(&mut self.loose);
-        loose.extend(std::mem::take(&mut self.begun).into_values().filter_map(|op| match op.kind {
+        let mut unflushed = std::mem::take(&mut self.unflushed);
+        unflushed.extend(std::mem::take(&mut self.begun).into_values().filter_map(|op| match op.kind {
             DiskKind::Write { offset, data, .. } => Some((op.file, offset, data)),
             _ => None,
         }));
-        for (file, offset, data) in &loose {
+        for (file, offset, data) in &unflushed {
             let bytes = &mut self.files.entry(*file).or_default().durable;
             match rng.random_range(0..3) {
                 0 => {}
@@ -260,14 +260,14 @@ impl MemDisk {
                 }
             }
         }
-        self.loose = loose;
+        self.unflushed = unflushed;
         self.lose_unflushed();
     }
 
     /// Flips a bit of a file permanently.
     pub fn flip(&mut self, file: FileRef, byte: u64, bit: u8) {
         let bytes = self.files.get_mut(&file).expect("the file is there");
-        for image in [&mut bytes.seen, &mut bytes.durable] {
+        for image in [&mut bytes.visible, &mut bytes.durable] {
             let flipped = image.get(byte, 1)[0] ^ (1 << bit);
             image.put(byte, &[flipped]);
         }
@@ -275,7 +275,7 @@ impl MemDisk {
 
     /// Length of a file in bytes.
     pub fn len(&self, file: FileRef) -> u64 {
-        self.files.get(&file).map_or(0, |f| f.seen.len)
+        self.files.get(&file).map_or(0, |f| f.visible.len)
     }
 
     pub fn files(&self) -> Vec<FileRef> {

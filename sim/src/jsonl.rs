@@ -46,9 +46,9 @@ use std::time::{Duration, Instant};
 /// A line to another node is repeated if it is not acknowledged within this time.
 const RESEND: Duration = Duration::from_millis(100);
 /// A node that has acknowledged nothing for this time counts as lost.
-const LOST: Duration = Duration::from_millis(1500);
+const PEER_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Maximum time until a client gets an answer or an error.
-const ANSWER: Duration = Duration::from_millis(4000);
+const REPLY_TIMEOUT: Duration = Duration::from_millis(4000);
 /// Maximum length of an input line in bytes.
 const LINE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
@@ -65,7 +65,7 @@ struct Link {
     /// Lines without an acknowledgement, with their numbers.
     unacked: VecDeque<(u64, Value)>,
     sent: Option<Instant>,
-    heard: Option<Instant>,
+    last_ack: Option<Instant>,
     lost: bool,
     /// All lines up to this number have arrived. Later ones wait in `early`.
     received: u64,
@@ -73,7 +73,7 @@ struct Link {
 }
 
 /// A client's write in progress.
-struct Pushing {
+struct PendingWrite {
     src: String,
     msg_id: Value,
     primary: StoreId,
@@ -93,7 +93,7 @@ struct JsonNode<W> {
     master: Metadata,
     allocations: BTreeMap<(String, u64), Value>,
     links: BTreeMap<String, Link>,
-    writes: BTreeMap<u64, Pushing>,
+    writes: BTreeMap<u64, PendingWrite>,
     next_write: u64,
     began: Instant,
 }
@@ -140,19 +140,19 @@ impl<W: Write> JsonNode<W> {
         }
     }
 
-    fn say(&mut self, dest: &str, mut body: Value) -> anyhow::Result<()> {
+    fn send_line(&mut self, dest: &str, mut body: Value) -> anyhow::Result<()> {
         if body.get("in_reply_to").is_some() {
             body["msg_id"] = json!(self.next_msg);
             self.next_msg += 1;
         }
-        let (src, dest, body) = (json!(self.name), json!(dest), spaced(&body));
+        let (src, dest, body) = (json!(self.name), json!(dest), format_json(&body));
         writeln!(self.out, "{{\"src\": {src}, \"dest\": {dest}, \"body\": {body}}}")?;
         self.out.flush()?;
         Ok(())
     }
 
     fn error(&mut self, dest: &str, msg_id: &Value, code: u16, text: &str) -> anyhow::Result<()> {
-        self.say(dest, json!({"type": "error", "in_reply_to": msg_id, "code": code, "text": text}))
+        self.send_line(dest, json!({"type": "error", "in_reply_to": msg_id, "code": code, "text": text}))
     }
 
     fn line(&mut self, line: &str) -> anyhow::Result<()> {
@@ -169,7 +169,7 @@ impl<W: Write> JsonNode<W> {
         match body["type"].as_str() {
             Some("init") => self.init(&src, &body, &msg_id),
             _ if self.node.is_none() => self.error(&src, &msg_id, UNAVAILABLE, "not initialised"),
-            Some("allocate_chunk") => self.allocate_asked(&src, body, &msg_id),
+            Some("allocate_chunk") => self.on_allocate_chunk(&src, body, &msg_id),
             Some("chunk_write") => self.chunk_write(&src, &body, &msg_id),
             Some("cairn") => self.link_line(&src, &body),
             Some("cairn_ack") => self.link_ack(&src, &body),
@@ -205,7 +205,7 @@ impl<W: Write> JsonNode<W> {
         // The lease never ends.
         let lease = HeartbeatAnswer::extending(SessionId(1), Time(0), u64::MAX, ChunkHandle(0));
         self.step(Input::HeartbeatAnswered(lease))?;
-        self.say(src, json!({"type": "init_ok", "in_reply_to": msg_id}))
+        self.send_line(src, json!({"type": "init_ok", "in_reply_to": msg_id}))
     }
 
     fn apply(&mut self, command: Command) -> Reply {
@@ -215,7 +215,7 @@ impl<W: Write> JsonNode<W> {
 
     // --- allocate_chunk: the first node is the master -----------------------------------------
 
-    fn allocate_asked(&mut self, src: &str, body: Value, msg_id: &Value) -> anyhow::Result<()> {
+    fn on_allocate_chunk(&mut self, src: &str, body: Value, msg_id: &Value) -> anyhow::Result<()> {
         let (Some(_), Some(_)) = (body["file"].as_str(), body["chunk_index"].as_u64()) else {
             return self.error(src, msg_id, MALFORMED, "allocate_chunk needs file and chunk_index");
         };
@@ -262,7 +262,7 @@ impl<W: Write> JsonNode<W> {
         if answer.get("error").is_some() {
             return self.error(src, msg_id, UNAVAILABLE, "the chunk could not be placed");
         }
-        self.say(src, json!({"type": "allocate_chunk_ok", "in_reply_to": msg_id, "chunk_handle": answer["chunk_handle"],
+        self.send_line(src, json!({"type": "allocate_chunk_ok", "in_reply_to": msg_id, "chunk_handle": answer["chunk_handle"],
             "primary": answer["primary"], "secondaries": answer["secondaries"], "lease_expires_ms": answer["lease_expires_ms"]}))
     }
 
@@ -310,9 +310,16 @@ impl<W: Write> JsonNode<W> {
             create: Some(config),
         };
         let pieces_left = data.len().div_ceil(PIECE_BYTES_MAX);
-        let until = Instant::now() + ANSWER;
-        let write =
-            Pushing { src: src.into(), msg_id: msg_id.clone(), primary, msg, pieces_left, members, until };
+        let until = Instant::now() + REPLY_TIMEOUT;
+        let write = PendingWrite {
+            src: src.into(),
+            msg_id: msg_id.clone(),
+            primary,
+            msg,
+            pieces_left,
+            members,
+            until,
+        };
         self.writes.insert(conn, write);
         for index in 0..pieces_left {
             let at = index * PIECE_BYTES_MAX;
@@ -354,7 +361,7 @@ impl<W: Write> JsonNode<W> {
             }
             ClientChunkReply::Written { len, serial, .. } => {
                 let write = self.writes.remove(&conn).expect("found above");
-                self.say(
+                self.send_line(
                     &write.src,
                     json!({"type": "chunk_write_ok", "in_reply_to": write.msg_id, "bytes_written": len,
                     "replicas_acked": write.members, "serial_number": serial.0}),
@@ -418,8 +425,8 @@ impl<W: Write> JsonNode<W> {
         let mut lost = vec![];
         for (name, link) in &mut self.links {
             let Some((number, line)) = link.unacked.front() else { continue };
-            let heard = *link.heard.get_or_insert(now);
-            if now.duration_since(heard) > LOST && !link.lost {
+            let last_ack = *link.last_ack.get_or_insert(now);
+            if now.duration_since(last_ack) > PEER_TIMEOUT && !link.lost {
                 link.lost = true;
                 lost.push(name.clone());
             }
@@ -429,7 +436,7 @@ impl<W: Write> JsonNode<W> {
             }
         }
         for (name, body) in again {
-            self.say(&name, body)?;
+            self.send_line(&name, body)?;
         }
         for name in lost {
             if let Some(peer) = self.store_named(&name) {
@@ -450,17 +457,17 @@ impl<W: Write> JsonNode<W> {
         link.next += 1;
         let number = link.next;
         if link.unacked.is_empty() {
-            (link.sent, link.heard) = (Some(Instant::now()), Some(Instant::now()));
+            (link.sent, link.last_ack) = (Some(Instant::now()), Some(Instant::now()));
         }
         link.unacked.push_back((number, line.clone()));
-        self.say(to, json!({"type": "cairn", "number": number, "line": line}))
+        self.send_line(to, json!({"type": "cairn", "number": number, "line": line}))
     }
 
     fn link_ack(&mut self, src: &str, body: &Value) -> anyhow::Result<()> {
         let upto = body["upto"].as_u64().unwrap_or(0);
         let link = self.links.entry(src.into()).or_default();
         link.unacked.retain(|(number, _)| *number > upto);
-        (link.heard, link.sent, link.lost) = (Some(Instant::now()), None, false);
+        (link.last_ack, link.sent, link.lost) = (Some(Instant::now()), None, false);
         Ok(())
     }
 
@@ -479,7 +486,7 @@ impl<W: Write> JsonNode<W> {
             ready.push(line);
         }
         let upto = link.received;
-        self.say(src, json!({"type": "cairn_ack", "upto": upto}))?;
+        self.send_line(src, json!({"type": "cairn_ack", "upto": upto}))?;
         for line in ready {
             self.peer_line(src, from, &line)?;
         }
@@ -503,8 +510,8 @@ impl<W: Write> JsonNode<W> {
         }
         if line.get("allocate").is_some() {
             let answer = self.allocate(&line["allocate"]);
-            let told = json!({"allocated": answer, "for": line["for"], "msg_id": line["msg_id"]});
-            return self.link_send(src, told);
+            let reply = json!({"allocated": answer, "for": line["for"], "msg_id": line["msg_id"]});
+            return self.link_send(src, reply);
         }
         if line.get("allocated").is_some() {
             let to = line["for"].as_str().unwrap_or_default().to_owned();
@@ -531,17 +538,17 @@ fn unhex(text: &str) -> Option<Vec<u8>> {
 }
 
 /// Formats JSON with a space after each colon and comma, and with `type` first, like the examples at the top of this file.
-fn spaced(value: &Value) -> String {
+fn format_json(value: &Value) -> String {
     match value {
         Value::Object(map) => {
             const FIRST: [&str; 3] = ["type", "in_reply_to", "msg_id"];
             let first = FIRST.iter().filter_map(|k| map.get_key_value(*k)).map(|(k, v)| (k.as_str(), v));
             let rest = map.iter().filter(|(k, _)| !FIRST.contains(&k.as_str())).map(|(k, v)| (k.as_str(), v));
             let parts: Vec<String> =
-                first.chain(rest).map(|(k, v)| format!("{}: {}", json!(k), spaced(v))).collect();
+                first.chain(rest).map(|(k, v)| format!("{}: {}", json!(k), format_json(v))).collect();
             format!("{{{}}}", parts.join(", "))
         }
-        Value::Array(list) => format!("[{}]", list.iter().map(spaced).collect::<Vec<_>>().join(", ")),
+        Value::Array(list) => format!("[{}]", list.iter().map(format_json).collect::<Vec<_>>().join(", ")),
         other => other.to_string(),
     }
 }

@@ -8,7 +8,7 @@
 mod kernel;
 mod mount;
 
-use crate::run::{Failure, quietly};
+use crate::run::{Failure, catch_panic};
 use crate::write_behind::scheduler::Scheduler;
 use common::{Span, Time};
 use kernel::Kernel;
@@ -16,7 +16,7 @@ use mount::Mount;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-const LENGTH: Span = Span::from_ms(1500);
+const RUN_DURATION: Span = Span::from_ms(1500);
 /// The byte values that writers append, and that a program writes through its mapping.
 const APPENDED: u8 = 1;
 const MAPPED: u8 = 2;
@@ -43,13 +43,13 @@ impl World {
     }
 
     /// Waits until a lock is free. The caller takes it without another wait.
-    async fn until(&self, is_free: impl Fn() -> bool) {
+    async fn wait_until(&self, is_free: impl Fn() -> bool) {
         while !is_free() {
             self.tasks.sleep(Span(self.tasks.random(20_000..200_000))).await;
         }
     }
 
-    async fn rest(&self, most_ms: u64) {
+    async fn sleep_up_to(&self, most_ms: u64) {
         self.tasks.sleep(Span(self.tasks.random(0..most_ms * 1_000_000))).await;
     }
 
@@ -72,7 +72,7 @@ impl World {
 /// A program on another machine.
 async fn write_elsewhere(world: Rc<World>, pause_ms: u64) {
     loop {
-        world.rest(pause_ms).await;
+        world.sleep_up_to(pause_ms).await;
         match world.tasks.random(0..4) as usize {
             0 => world.change(|data| data[0] = data[0].saturating_add(1)),
             count => world.change(|data| data.extend(vec![APPENDED; count])),
@@ -92,7 +92,7 @@ async fn follow(world: Rc<World>, pause_ms: u64) {
         world.check(offset, byte);
         match byte {
             Some(_) => offset += 1,
-            None => world.rest(pause_ms.div_ceil(10)).await,
+            None => world.sleep_up_to(pause_ms.div_ceil(10)).await,
         }
     }
 }
@@ -100,7 +100,7 @@ async fn follow(world: Rc<World>, pause_ms: u64) {
 /// Opens the file again and again, and looks for its end.
 async fn reopen(world: Rc<World>, pause_ms: u64) {
     loop {
-        world.rest(pause_ms).await;
+        world.sleep_up_to(pause_ms).await;
         let (length, first, writes) = (world.length(), world.data.borrow()[0], world.tasks.chance(0.5));
         let is_appending = world.kernel.is_locked();
         world.open(writes).await;
@@ -117,9 +117,9 @@ async fn reopen(world: Rc<World>, pause_ms: u64) {
 }
 
 /// Looks the name up, asks for attributes, and sets the mode.
-async fn look(world: Rc<World>, pause_ms: u64) {
+async fn access_attributes(world: Rc<World>, pause_ms: u64) {
     loop {
-        world.rest(pause_ms).await;
+        world.sleep_up_to(pause_ms).await;
         match world.tasks.random(0..4) {
             0 => world.look_up().await,
             1 => world.set_mode().await,
@@ -136,7 +136,7 @@ async fn map(world: Rc<World>, pause_ms: u64) {
     loop {
         let last = world.stat().await - 1;
         world.write_mapped(last, MAPPED).await;
-        world.rest(pause_ms).await;
+        world.sleep_up_to(pause_ms).await;
         assert_eq!(world.read(last).await, Some(MAPPED), "a write through a mapping at {last} is undone");
     }
 }
@@ -145,7 +145,7 @@ async fn map(world: Rc<World>, pause_ms: u64) {
 async fn append(world: Rc<World>, pause_ms: u64) {
     world.open(true).await;
     loop {
-        world.rest(pause_ms).await;
+        world.sleep_up_to(pause_ms).await;
         world.append(world.tasks.random(1..4)).await;
     }
 }
@@ -155,7 +155,7 @@ async fn append(world: Rc<World>, pause_ms: u64) {
 async fn write_buffered(world: Rc<World>, pause_ms: u64, offset: Option<u64>) {
     world.open(true).await;
     for byte in (1..=u8::MAX).cycle() {
-        world.rest(pause_ms).await;
+        world.sleep_up_to(pause_ms).await;
         let evicting = world.clone();
         world.tasks.spawn(0, async move {
             evicting.delay().await;
@@ -181,13 +181,13 @@ pub fn run(seed: u64) -> Result<u64, Failure> {
         mount: Mount::new(FIRST_BYTES as u64),
         checked: Cell::new(0),
     });
-    let outcome = quietly(|| {
+    let outcome = catch_panic(|| {
         let tasks = &world.tasks;
         let pause_ms = || [3, 30, 300][tasks.random(0..3) as usize];
         tasks.spawn(0, write_elsewhere(world.clone(), pause_ms()));
         (0..tasks.random(0..3)).for_each(|_| tasks.spawn(0, follow(world.clone(), pause_ms())));
         (0..tasks.random(1..4)).for_each(|_| tasks.spawn(0, reopen(world.clone(), pause_ms())));
-        (0..tasks.random(0..3)).for_each(|_| tasks.spawn(0, look(world.clone(), pause_ms())));
+        (0..tasks.random(0..3)).for_each(|_| tasks.spawn(0, access_attributes(world.clone(), pause_ms())));
         // At most one local writer: with several, a program could write a byte that another machine has also
         // written.
         match tasks.random(0..5) {
@@ -197,7 +197,7 @@ pub fn run(seed: u64) -> Result<u64, Failure> {
             3 => tasks.spawn(0, write_buffered(world.clone(), pause_ms(), Some(1))),
             _ => {}
         }
-        tasks.run(Time(0) + LENGTH);
+        tasks.run(Time(0) + RUN_DURATION);
         world.checked.get()
     });
     outcome.map_err(|what| Failure { what, trace: vec![] })

@@ -9,7 +9,7 @@
 //! its process. Appends are small, so their data is part of the requests and is not sent along a chain.
 
 use crate::disk::MemDisk;
-use crate::run::quietly;
+use crate::run::catch_panic;
 use crate::world::{create, empty_disk, open, register, small_store};
 use bytes::Bytes;
 use chunkserver_core::Node;
@@ -78,16 +78,16 @@ const STORES: u32 = 3;
 /// The initial virtual time.
 const BEGINNING: Time = Time(1_000_000_000);
 /// The length of a lease in milliseconds: it never ends by itself.
-const FOR_EVER: u64 = u64::MAX;
+const ENDLESS_LEASE_MS: u64 = u64::MAX;
 /// Number of successive timers after which the system must be at rest.
-const FIRES_MAX: u32 = 400;
+const TIMERS_MAX: u32 = 400;
 /// Maximum number of successive timers while a store is down. That is enough for all progress possible
 /// without the store.
-const FIRES_DOWN_MAX: u32 = 3;
+const TIMERS_WHILE_DOWN_MAX: u32 = 3;
 /// The checker's connection id. Each client uses its own number.
 const CHECKER: u64 = u64::MAX;
 /// Number of results that each of the two caches keeps before it forgets the older half.
-const KNOWN_MAX: usize = 50_000;
+const CACHE_ENTRIES_MAX: usize = 50_000;
 const MASTER_CLIENT: ClientId = ClientId(0xface);
 
 #[derive(Clone, Default)]
@@ -95,7 +95,7 @@ struct Server {
     config: StoreConfig,
     node: Option<Node>,
     disk: MemDisk,
-    life: u64,
+    incarnation: u64,
     session: SessionId,
     /// Operations that the disk has not carried out yet.
     ops: VecDeque<DiskOp>,
@@ -108,7 +108,7 @@ impl Server {
         let next = || Input::Disk(self.disk.perform(self.ops.pop_front().expect("enabled")));
         let mut inputs = VecDeque::from([input.unwrap_or_else(next)]);
         let node = self.node.as_mut().expect("it runs");
-        let (mut out, mut told) = (vec![], vec![]);
+        let (mut out, mut outputs) = (vec![], vec![]);
         while let Some(input) = inputs.pop_front() {
             node.step(now, input, &mut out);
             node.check();
@@ -116,57 +116,57 @@ impl Server {
                 match output {
                     Output::Disk(op) if slow_disk => self.ops.push_back(op),
                     Output::Disk(op) => inputs.push_back(Input::Disk(self.disk.perform(op))),
-                    other => told.push(other),
+                    other => outputs.push(other),
                 }
             }
         }
         self.rehash();
-        told
+        outputs
     }
 
     fn rehash(&mut self) {
         let disk = FixedState::default().hash_one(&self.disk);
-        self.hash = hash_of(&(&self.node, disk, self.life, self.session, &self.ops));
+        self.hash = hash_of(&(&self.node, disk, self.incarnation, self.session, &self.ops));
     }
 }
 
 /// Memoises the steps and reads of each server, since most states share that server's state with many others.
 #[derive(Default)]
 struct ResultCache {
-    steps: Recent<(Arc<Server>, Arc<[Output]>)>,
-    reads: Recent<Option<Vec<u8>>>,
+    steps: GenerationalCache<(Arc<Server>, Arc<[Output]>)>,
+    reads: GenerationalCache<Option<Vec<u8>>>,
 }
 
 /// Everything that a result depends on: the hashes of the server and of its input, and the time.
-type Causes = (u64, u64, Time);
+type CacheKey = (u64, u64, Time);
 
 /// A cache with two generations, which evicts the older one when the newer is full.
-struct Recent<T> {
-    latest: HashMap<Causes, T>,
-    before: HashMap<Causes, T>,
+struct GenerationalCache<T> {
+    latest: HashMap<CacheKey, T>,
+    before: HashMap<CacheKey, T>,
 }
 
-impl<T> Default for Recent<T> {
-    fn default() -> Recent<T> {
-        Recent { latest: HashMap::new(), before: HashMap::new() }
+impl<T> Default for GenerationalCache<T> {
+    fn default() -> GenerationalCache<T> {
+        GenerationalCache { latest: HashMap::new(), before: HashMap::new() }
     }
 }
 
-impl<T: Clone> Recent<T> {
-    fn get(&mut self, causes: &Causes) -> Option<T> {
-        if let Some(known) = self.latest.get(causes) {
+impl<T: Clone> GenerationalCache<T> {
+    fn get(&mut self, key: &CacheKey) -> Option<T> {
+        if let Some(known) = self.latest.get(key) {
             return Some(known.clone());
         }
-        let known = self.before.remove(causes)?;
-        self.put(*causes, known.clone());
+        let known = self.before.remove(key)?;
+        self.put(*key, known.clone());
         Some(known)
     }
 
-    fn put(&mut self, causes: Causes, what: T) {
-        if self.latest.len() >= KNOWN_MAX {
+    fn put(&mut self, key: CacheKey, what: T) {
+        if self.latest.len() >= CACHE_ENTRIES_MAX {
             self.before = std::mem::take(&mut self.latest);
         }
-        self.latest.insert(causes, what);
+        self.latest.insert(key, what);
     }
 }
 
@@ -217,9 +217,9 @@ struct State {
     masters_hash: u64,
     requests: u64,
     /// Messages in flight between stores: sender, receiver, and whether they carry data.
-    wires: BTreeMap<(usize, usize, bool), VecDeque<Hashed<Input>>>,
+    peer_messages: BTreeMap<(usize, usize, bool), VecDeque<Hashed<Input>>>,
     /// Messages in flight from clients to stores.
-    asks: BTreeMap<(u8, usize), VecDeque<Hashed<Input>>>,
+    client_requests: BTreeMap<(u8, usize), VecDeque<Hashed<Input>>>,
     /// Messages in flight from stores to clients.
     replies: BTreeMap<u8, VecDeque<(u64, ClientChunkReply)>>,
     /// Messages in flight from the masters to stores.
@@ -228,7 +228,7 @@ struct State {
     acked: Vec<AckedAppend>,
     crashes: u8,
     answers_lost: u8,
-    fires: u32,
+    timers_fired: u32,
     known: Rc<RefCell<ResultCache>>,
 }
 
@@ -262,7 +262,7 @@ fn hash_of(what: &impl Debug) -> u64 {
 /// Searches all states within the bounds.
 pub fn check(bounds: &Bounds) -> Result<SearchStats, Box<Violation>> {
     let mut path = vec![];
-    let done = quietly(|| explore(bounds, &mut path));
+    let done = catch_panic(|| explore(bounds, &mut path));
     done.map_err(|what| Box::new(Violation { what, path }))
 }
 
@@ -339,13 +339,15 @@ impl State {
 
     fn hash(&self) -> u64 {
         let servers: Vec<u64> = self.servers.iter().map(|s| s.hash).collect();
-        let wires: Vec<_> = self.wires.iter().filter(|(_, queue)| !queue.is_empty()).collect();
-        let asks: Vec<_> = self.asks.iter().filter(|(_, queue)| !queue.is_empty()).collect();
+        let peer_messages: Vec<_> =
+            self.peer_messages.iter().filter(|(_, queue)| !queue.is_empty()).collect();
+        let client_requests: Vec<_> =
+            self.client_requests.iter().filter(|(_, queue)| !queue.is_empty()).collect();
         let replies: Vec<_> = self.replies.iter().filter(|(_, queue)| !queue.is_empty()).collect();
         let answers: Vec<_> = self.answers.iter().filter(|(_, queue)| !queue.is_empty()).collect();
         hash_of(&(
-            (self.now, servers, wires, asks, replies, answers, self.masters_hash),
-            (&self.writers, &self.acked, self.crashes, self.answers_lost, self.fires),
+            (self.now, servers, peer_messages, client_requests, replies, answers, self.masters_hash),
+            (&self.writers, &self.acked, self.crashes, self.answers_lost, self.timers_fired),
         ))
     }
 
@@ -434,7 +436,7 @@ impl State {
         let (removals, _) = self.masters.removals_for(store, REMOVALS_MAX);
         let repairs = self.masters.repairs_for(store);
         let session = self.servers[n].session;
-        let mut answer = HeartbeatAnswer::extending(session, BEGINNING, FOR_EVER, ChunkHandle(0));
+        let mut answer = HeartbeatAnswer::extending(session, BEGINNING, ENDLESS_LEASE_MS, ChunkHandle(0));
         (answer.renewal.removals, answer.renewal.repairs) = (removals, repairs);
         self.answers.entry(n).or_default().push_back(Input::HeartbeatAnswered(answer).into());
     }
@@ -444,13 +446,13 @@ impl State {
     fn restart(&mut self, n: usize) {
         let store = StoreId(n as u32 + 1);
         let server = Arc::make_mut(&mut self.servers[n]);
-        server.life += 1;
-        server.config.incarnation = server.life;
+        server.incarnation += 1;
+        server.config.incarnation = server.incarnation;
         let recovered = open(server.config.clone(), &mut server.disk);
         let recovered = recovered.unwrap_or_else(|e| panic!("{store}: {e}"));
         server.node = Some(Node::new(store, recovered));
-        let (life, known) = (server.life, server.session != SessionId(0));
-        let register = register(n, known.then_some(store), life);
+        let (incarnation, known) = (server.incarnation, server.session != SessionId(0));
+        let register = register(n, known.then_some(store), incarnation);
         let Reply::Store(StoreReply::Registered { session, .. }) = self.apply(Command::Register(register))
         else {
             panic!("refused");
@@ -459,7 +461,7 @@ impl State {
         self.answers.remove(&n);
         self.renew(n);
         for other in (0..STORES as usize).filter(|other| *other != n) {
-            if self.servers[other].node.is_some() && life > 1 {
+            if self.servers[other].node.is_some() && incarnation > 1 {
                 self.send(n, other, false, Input::PeerReset { peer: store });
             }
         }
@@ -476,11 +478,11 @@ impl State {
         server.disk.lose_unflushed();
         server.rehash();
         self.apply(Command::StoreDown { store, session });
-        self.wires.retain(|(_, to, _), _| *to != n);
-        self.asks.retain(|(_, to), _| *to != n);
+        self.peer_messages.retain(|(_, to, _), _| *to != n);
+        self.client_requests.retain(|(_, to), _| *to != n);
         self.answers.remove(&n);
-        let life = self.servers[n].life;
-        for writer in self.writers.iter_mut().filter(|w| w.waits && w.asked == (n, life)) {
+        let incarnation = self.servers[n].incarnation;
+        for writer in self.writers.iter_mut().filter(|w| w.waits && w.asked == (n, incarnation)) {
             writer.gets_no_reply = true;
         }
         for other in (0..STORES as usize).filter(|other| *other != n) {
@@ -491,22 +493,23 @@ impl State {
     }
 
     fn send(&mut self, from: usize, to: usize, bulk: bool, input: Input) {
-        self.wires.entry((from, to, bulk)).or_default().push_back(input.into());
+        self.peer_messages.entry((from, to, bulk)).or_default().push_back(input.into());
     }
 
     /// Lets a server handle an input, or without one its next disk operation.
     fn step(&mut self, n: usize, input: Option<Hashed<Input>>, bounds: &Bounds) {
         let key = (self.servers[n].hash, input.as_ref().map_or(0, |input| input.hash), self.now);
         let known = self.known.borrow_mut().steps.get(&key);
-        let (server, told) = known.unwrap_or_else(|| {
+        let (server, outputs) = known.unwrap_or_else(|| {
             let mut server = self.servers[n].clone();
-            let told = Arc::make_mut(&mut server).step(self.now, input.map(|input| input.what), bounds.disk);
-            let told: Arc<[Output]> = told.into();
-            self.known.borrow_mut().steps.put(key, (server.clone(), told.clone()));
-            (server, told)
+            let outputs =
+                Arc::make_mut(&mut server).step(self.now, input.map(|input| input.what), bounds.disk);
+            let outputs: Arc<[Output]> = outputs.into();
+            self.known.borrow_mut().steps.put(key, (server.clone(), outputs.clone()));
+            (server, outputs)
         });
         self.servers[n] = server;
-        told.iter().for_each(|output| self.output(n, output.clone()));
+        outputs.iter().for_each(|output| self.output(n, output.clone()));
     }
 
     fn output(&mut self, n: usize, output: Output) {
@@ -571,11 +574,11 @@ impl State {
         };
         let input =
             Input::Client { conn: w as u64, request: seq, epoch: config.epoch, snapshot: 0, msg, data };
-        let life = self.servers[n].life;
+        let incarnation = self.servers[n].incarnation;
         let writer = &mut self.writers[w as usize];
-        (writer.asked, writer.gets_no_reply, writer.refused_at) = ((n, life), false, None);
+        (writer.asked, writer.gets_no_reply, writer.refused_at) = ((n, incarnation), false, None);
         match self.is_up(store) {
-            true => self.asks.entry((w, n)).or_default().push_back(input.into()),
+            true => self.client_requests.entry((w, n)).or_default().push_back(input.into()),
             false => self.writers[w as usize].gets_no_reply = true,
         }
     }
@@ -623,9 +626,11 @@ impl State {
     fn actions(&self, bounds: &Bounds) -> Vec<Action> {
         let mut actions = vec![];
         let waiting = |queue: &VecDeque<Hashed<Input>>| !queue.is_empty();
-        let wires = self.wires.iter().filter(|(_, queue)| waiting(queue));
-        actions.extend(wires.map(|((from, to, bulk), _)| Action::Deliver(*from, *to, *bulk)));
-        actions.extend(self.asks.iter().filter(|(_, q)| waiting(q)).map(|((w, n), _)| Action::Ask(*w, *n)));
+        let peer_messages = self.peer_messages.iter().filter(|(_, queue)| waiting(queue));
+        actions.extend(peer_messages.map(|((from, to, bulk), _)| Action::Deliver(*from, *to, *bulk)));
+        actions.extend(
+            self.client_requests.iter().filter(|(_, q)| waiting(q)).map(|((w, n), _)| Action::Ask(*w, *n)),
+        );
         for (w, _) in self.replies.iter().filter(|(_, queue)| !queue.is_empty()) {
             actions.push(Action::Reply(*w));
             if self.answers_lost > 0 {
@@ -653,8 +658,8 @@ impl State {
         if bounds.repair && self.wants_repair() {
             actions.push(Action::Repair);
         }
-        let fires = if down { FIRES_DOWN_MAX } else { FIRES_MAX };
-        if at_rest && !self.is_over(bounds) && self.fires < fires {
+        let timers_fired = if down { TIMERS_WHILE_DOWN_MAX } else { TIMERS_MAX };
+        if at_rest && !self.is_over(bounds) && self.timers_fired < timers_fired {
             actions.push(Action::Fire);
         }
         actions
@@ -679,15 +684,15 @@ impl State {
 
     fn act(&mut self, action: Action, bounds: &Bounds) {
         if matches!(action, Action::Crash(_) | Action::Restart(_) | Action::Reply(_)) {
-            self.fires = 0;
+            self.timers_fired = 0;
         }
         match action {
             Action::Deliver(from, to, bulk) => {
-                let input = pop(self.wires.get_mut(&(from, to, bulk)));
+                let input = pop(self.peer_messages.get_mut(&(from, to, bulk)));
                 self.step(to, Some(input), bounds);
             }
             Action::Ask(w, n) => {
-                let input = pop(self.asks.get_mut(&(w, n)));
+                let input = pop(self.client_requests.get_mut(&(w, n)));
                 self.step(n, Some(input), bounds);
             }
             Action::Reply(w) => {
@@ -717,7 +722,7 @@ impl State {
                 (0..STORES as usize).for_each(|n| self.renew(n));
             }
             Action::Fire => {
-                self.fires += 1;
+                self.timers_fired += 1;
                 let due = self.servers.iter().filter_map(|s| s.node.as_ref()?.deadline()).min();
                 self.now = due.unwrap_or(self.now).max(self.now + Span(1));
                 for n in 0..STORES as usize {

@@ -19,29 +19,29 @@ pub struct Failure {
 
 thread_local! {
     static QUIET: Cell<bool> = const { Cell::new(false) };
-    static SAID: RefCell<String> = const { RefCell::new(String::new()) };
+    static PANIC_MESSAGE: RefCell<String> = const { RefCell::new(String::new()) };
 }
 
 /// Installs a panic hook that stores panics during runs instead of printing them, because there they are
 /// results.
-fn keep_panics() {
+fn install_panic_hook() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         let before = take_hook();
         set_hook(Box::new(move |info: &PanicHookInfo| match QUIET.get() {
-            true => SAID.with(|said| *said.borrow_mut() = info.to_string()),
+            true => PANIC_MESSAGE.with(|said| *said.borrow_mut() = info.to_string()),
             false => before(info),
         }));
     });
 }
 
 /// Runs `work`, and returns a panic as an error instead of printing it.
-pub(crate) fn quietly<T>(work: impl FnOnce() -> T) -> Result<T, String> {
-    keep_panics();
+pub(crate) fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, String> {
+    install_panic_hook();
     QUIET.set(true);
     let outcome = catch_unwind(AssertUnwindSafe(work));
     QUIET.set(false);
-    outcome.map_err(|_| SAID.take())
+    outcome.map_err(|_| PANIC_MESSAGE.take())
 }
 
 /// Runs a plan to its end, checks the guarantees, restarts all stores, and checks them again.
@@ -52,19 +52,19 @@ pub fn run(plan: &Plan) -> Result<RunStats, Failure> {
 /// Like `run`. With `fingerprint`, which takes longer, hashes the outputs of the stores as well.
 pub fn run_with(plan: &Plan, fingerprint: bool) -> Result<RunStats, Failure> {
     let mut world = None;
-    let outcome = quietly(|| {
+    let outcome = catch_panic(|| {
         let world = world.insert(World::new(plan.clone()));
         world.fingerprint = fingerprint.then(Fingerprint::default);
         world.run();
         world.check_inventories();
-        world.check_promises();
+        world.check_guarantees();
         world.check_snapshots();
         world.check_clones();
         let lost = world.stats.lost;
         let gathered = world.total(|stats| stats.defragmented_bytes);
         let compacted_bytes = world.total(|stats| stats.compacted_bytes);
         world.kill_all();
-        world.check_promises();
+        world.check_guarantees();
         world.check_snapshots();
         world.check_clones();
         world.delete_snapshots();

@@ -35,7 +35,7 @@ use chunkserver_core::renewal::HeartbeatAnswer;
 use chunkserver_core::store::checkpoint::first_checkpoint;
 use chunkserver_core::store::recover::{RecoverError, recover};
 use chunkserver_core::store::{Recovered, StoreConfig};
-use clones::CLONERS;
+use clones::FIRST_CLONE_CONN;
 use common::fence::EnforcedFences;
 use common::limits::{LOG_BATCH_BYTES_MAX, SELF_FENCE_MS};
 use common::wire::ChunkConfig;
@@ -54,7 +54,7 @@ use rand::{RngExt, SeedableRng};
 use snapshots::SnapshotRecord;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use truncations::{Purpose, TRUNCATORS};
+use truncations::{FIRST_TRUNCATE_CONN, Purpose};
 
 /// Configuration of a store that is small enough for tests. Its log is soon full.
 pub fn small_store(tag: u64, incarnation: u64) -> StoreConfig {
@@ -127,11 +127,11 @@ enum Event {
     /// A fault, by its number in the plan.
     Fault { number: usize },
     /// A store gets an input.
-    Step { store: usize, life: u64, input: Box<Input> },
+    Step { store: usize, incarnation: u64, input: Box<Input> },
     /// A disk carries out an operation.
-    Disk { store: usize, life: u64, op: DiskOp },
+    Disk { store: usize, incarnation: u64, op: DiskOp },
     /// The deadline of a store has come.
-    Wake { store: usize, life: u64 },
+    Wake { store: usize, incarnation: u64 },
     /// A killed store is started again.
     Restart { store: usize },
     /// A writer begins its next write, or repeats the last one.
@@ -143,17 +143,17 @@ enum Event {
     /// A reader asks where data is on a store's disk.
     Locate,
     /// A client that knows where data is on a store's disk reads it directly.
-    DirectRead { store: usize, life: u64, told: Box<DataLocation> },
+    DirectRead { store: usize, incarnation: u64, location: Box<DataLocation> },
     /// A store requests a lease.
-    Register { store: usize, life: u64 },
+    Register { store: usize, incarnation: u64 },
     /// The next heartbeat of a store is due.
-    SendHeartbeat { store: usize, life: u64, session: SessionId },
+    SendHeartbeat { store: usize, incarnation: u64, session: SessionId },
     /// An extra heartbeat is due, so that erasure coding jobs and fences advance sooner.
-    EarlyHeartbeat { store: usize, life: u64, session: SessionId },
+    EarlyHeartbeat { store: usize, incarnation: u64, session: SessionId },
     /// A heartbeat arrives at the masters.
     Heartbeat {
         store: usize,
-        life: u64,
+        incarnation: u64,
         session: SessionId,
         sent: Time,
         confirmed: Vec<ReplicaRemoval>,
@@ -161,25 +161,25 @@ enum Event {
         fences: EnforcedFences,
     },
     /// The reply to a heartbeat arrives at the store.
-    HeartbeatAnswer { store: usize, life: u64, answer: Box<HeartbeatAnswer> },
+    HeartbeatAnswer { store: usize, incarnation: u64, answer: Box<HeartbeatAnswer> },
     /// The store learns that its lease has ended.
-    Lapsed { store: usize, life: u64, session: SessionId },
+    LeaseExpired { store: usize, incarnation: u64, session: SessionId },
     /// A request to the masters, sent under this lease.
-    Ask { store: usize, life: u64, session: SessionId, ask: MasterQuery, since: Time },
+    MasterRequest { store: usize, incarnation: u64, session: SessionId, ask: MasterQuery, since: Time },
     /// A request reaches the masters after it has timed out at the store.
-    GivenUp { store: usize, session: SessionId, ask: MasterQuery },
+    AbandonedRequest { store: usize, session: SessionId, ask: MasterQuery },
     /// A client's clone request times out.
-    CloneOver { number: u64 },
+    CloneTimeout { number: u64 },
     /// A truncating client's request times out.
-    Truncator { number: usize },
+    TruncationTimeout { number: usize },
     /// The leader runs its background tasks.
-    Tend,
+    LeaderTick,
     /// The store's disk has been hanging for so long that it goes out of service.
-    SelfFence { store: usize, life: u64 },
+    SelfFence { store: usize, incarnation: u64 },
     /// The drain of a server ends.
     Undrain { store: usize },
     /// A store is declared lost.
-    GiveUp { store: usize },
+    DeclareLost { store: usize },
     /// The image replaces the store's disk.
     SetBack { store: usize, image: Box<images::DiskImage> },
     /// A new master recovers the cluster after the loss of all masters.
@@ -190,16 +190,16 @@ impl Event {
     /// The store and incarnation that must still be running for the event to take effect.
     fn process(&self) -> Option<(usize, u64)> {
         match self {
-            Event::Step { store, life, .. }
-            | Event::Disk { store, life, .. }
-            | Event::Wake { store, life }
-            | Event::Register { store, life }
-            | Event::SelfFence { store, life }
-            | Event::SendHeartbeat { store, life, .. }
-            | Event::EarlyHeartbeat { store, life, .. }
-            | Event::HeartbeatAnswer { store, life, .. }
-            | Event::Lapsed { store, life, .. } => Some((*store, *life)),
-            // `Heartbeat` and `Ask` name a process, but happen at the masters.
+            Event::Step { store, incarnation, .. }
+            | Event::Disk { store, incarnation, .. }
+            | Event::Wake { store, incarnation }
+            | Event::Register { store, incarnation }
+            | Event::SelfFence { store, incarnation }
+            | Event::SendHeartbeat { store, incarnation, .. }
+            | Event::EarlyHeartbeat { store, incarnation, .. }
+            | Event::HeartbeatAnswer { store, incarnation, .. }
+            | Event::LeaseExpired { store, incarnation, .. } => Some((*store, *incarnation)),
+            // `Heartbeat` and `MasterRequest` name a process, but happen at the masters.
             _ => None,
         }
     }
@@ -211,7 +211,7 @@ struct Server {
     config: StoreConfig,
     disk: MemDisk,
     node: Option<Node>,
-    life: u64,
+    incarnation: u64,
     session: SessionId,
     /// Drift of this store's clock against the masters' clock, in parts per million.
     drift_ppm: i64,
@@ -222,14 +222,14 @@ struct Server {
     /// Whether the store has failed permanently.
     lost: bool,
     /// The store cannot reach the masters before this time.
-    deaf_until: Time,
+    masters_unreachable_until: Time,
     woken_at: Option<Time>,
     /// Replica removals that are durable, for the next heartbeat to confirm.
     done: Vec<ReplicaRemoval>,
     /// Lost when the process ends.
     validity_table: direct_reads::ValidityTable,
     /// How far the store has received the masters' list of truncations.
-    heard: TruncationCursor,
+    truncation_cursor: TruncationCursor,
     /// The fences that the store enforces under its present lease.
     fences: EnforcedFences,
     /// When the store sends its next early heartbeat.
@@ -256,11 +256,11 @@ struct PendingWrite {
     data: Bytes,
     push_left: Vec<u16>,
     pushed: bool,
-    alone: bool,
+    primary_only: bool,
     sent_at: Time,
     /// Time of the first attempt, and the last snapshot that the client knew then.
     begun_at: Time,
-    stamp: u64,
+    known_snapshot: u64,
 }
 
 /// An acknowledged write.
@@ -282,7 +282,7 @@ pub struct AckedWrite {
     /// Time of the acknowledgement.
     pub acked_at: Time,
     /// The last snapshot that the client knew when it began the write.
-    pub stamp: u64,
+    pub known_snapshot: u64,
 }
 
 impl AckedWrite {
@@ -303,14 +303,14 @@ struct Writer {
     config: ChunkConfig,
     id: ClientId,
     seq: u64,
-    wanted: Option<PendingWrite>,
+    pending: Option<PendingWrite>,
     left: u32,
     /// After a lost reply, the client does not retry before this time.
-    thinks_until: Time,
+    retry_not_before: Time,
     /// The client begins no write before this time.
-    rests_until: Time,
+    idle_until: Time,
     /// The latest snapshot that the client knows of.
-    stamp: u64,
+    known_snapshot: u64,
 }
 
 /// The simulated cluster.
@@ -339,9 +339,9 @@ pub struct World {
     /// Requests for the place of data on disk: chunk and first byte.
     locating: BTreeMap<u64, (ChunkHandle, u64)>,
     /// Chunk configurations as cached by readers, which rarely refresh them.
-    remembered: Vec<ChunkConfig>,
+    cached_configs: Vec<ChunkConfig>,
     /// The reply to the checker's current read.
-    caught: Option<Result<Vec<u8>, Code>>,
+    checker_reply: Option<Result<Vec<u8>, Code>>,
     pub stats: RunStats,
     /// When the last message on each connection arrives (sender, receiver, class). Connections deliver in
     /// order.
@@ -358,28 +358,28 @@ pub struct World {
 /// The virtual time at the beginning. The masters have had a leader for long enough to know which stores are dead.
 const BEGINNING: Time = Time(10_000_000_000);
 /// Connections from this number on belong to readers.
-const READERS: u64 = 1_000_000;
+const FIRST_READ_CONN: u64 = 1_000_000;
 /// Connections from this number on belong to readers that ask for places on disk.
-const LOCATORS: u64 = 1 << 40;
+const FIRST_LOCATE_CONN: u64 = 1 << 40;
 /// Maximum difference between the rates of a store's clock and the masters' clock, in millionths.
 const DRIFT_PPM: i64 = 20_000;
 /// Probabilities that a disk operation, a disk read or a request to the masters is slow, and the durations of
 /// slow ones in nanoseconds. They are longer than a primary waits for a joining replica.
-const SLOW: f64 = 0.003;
-const SLOW_READ: f64 = 0.02;
-const SLOW_DISK: Range<u64> = 100_000_000..800_000_000;
-const SLOW_MASTERS: Range<u64> = 300_000_000..1_500_000_000;
+const SLOW_CHANCE: f64 = 0.003;
+const SLOW_READ_CHANCE: f64 = 0.02;
+const SLOW_DISK_NS: Range<u64> = 100_000_000..800_000_000;
+const SLOW_MASTERS_NS: Range<u64> = 300_000_000..1_500_000_000;
 /// Length of a log segment with `Options::rough_disks`.
 const SHORT_SEGMENT_BYTES: u64 = 256 * 1024;
 /// Delay of data on a busy link, in nanoseconds.
-const BUSY_LINK: Range<u64> = 150_000_000..350_000_000;
+const BUSY_LINK_NS: Range<u64> = 150_000_000..350_000_000;
 /// Delay of late messages, in nanoseconds. Leases can end in this time.
-const LATE_BY: Range<u64> = 10_000_000..4_000_000_000;
+const LATE_DELAY_NS: Range<u64> = 10_000_000..4_000_000_000;
 /// Probability that an answer to a write is lost, and that the client then waits long before it retries.
-const ANSWERS_LOST: f64 = 0.1;
-const LONG_THOUGHTS: f64 = 0.3;
+const REPLY_LOSS_CHANCE: f64 = 0.1;
+const LONG_BACKOFF_CHANCE: f64 = 0.3;
 /// Probability that a reader asks the masters for the configuration before it reads.
-const READERS_ASK: f64 = 0.02;
+const CONFIG_REFRESH_CHANCE: f64 = 0.02;
 const READ_EVERY: Span = Span(3_000_000);
 
 impl World {
@@ -404,10 +404,10 @@ impl World {
             fencing: fences::Fencing::default(),
             reads: BTreeMap::new(),
             range_reads: BTreeMap::new(),
-            next_read: READERS,
+            next_read: FIRST_READ_CONN,
             locating: BTreeMap::new(),
-            remembered: vec![],
-            caught: None,
+            cached_configs: vec![],
+            checker_reply: None,
             stats: RunStats::default(),
             last_arrival: BTreeMap::new(),
             unknown: vec![],
@@ -447,14 +447,14 @@ impl World {
             world.handles.push(chunk.config.handle);
             configs.push(chunk.config);
         }
-        if world.has_policies() {
-            world.later(Event::RangeRead);
+        if world.uses_erasure_coding() {
+            world.schedule_soon(Event::RangeRead);
         } else if options.append {
-            world.later(Event::Read);
+            world.schedule_soon(Event::Read);
         }
-        world.later(Event::Locate);
-        world.remembered = configs.clone();
-        world.later(Event::Tend);
+        world.schedule_soon(Event::Locate);
+        world.cached_configs = configs.clone();
+        world.schedule_soon(Event::LeaderTick);
         for n in 0..options.writers {
             let config = configs[(n % options.chunks) as usize].clone();
             let id = ClientId(n as u128 + 1);
@@ -462,22 +462,22 @@ impl World {
                 config,
                 id,
                 seq: 0,
-                wanted: None,
+                pending: None,
                 left: options.writes,
-                thinks_until: Time(0),
-                rests_until: Time(0),
-                stamp: 0,
+                retry_not_before: Time(0),
+                idle_until: Time(0),
+                known_snapshot: 0,
             });
             if options.fences > 0 {
                 world.begin_locks(n as usize);
             }
             // Most clients begin at once. The others begin later, so that chunks are also created later.
             let first = Span::from_ms(world.rng.random_range(0..=options.span_ms / 2) * (n % 3) as u64 / 2);
-            world.at(BEGINNING + first, Event::Client { client: n as usize });
+            world.schedule(BEGINNING + first, Event::Client { client: n as usize });
         }
         for number in 0..world.plan.faults.len() {
             let at = BEGINNING + Span(world.plan.faults[number].at_us * 1000);
-            world.at(at, Event::Fault { number });
+            world.schedule(at, Event::Fault { number });
         }
         world
     }
@@ -493,9 +493,9 @@ impl World {
         self.now.since(BEGINNING).ms_up()
     }
 
-    fn later(&mut self, event: Event) {
+    fn schedule_soon(&mut self, event: Event) {
         let delay = self.link_delay();
-        self.at(self.now + delay, event);
+        self.schedule(self.now + delay, event);
     }
 
     /// How long a message takes.
@@ -503,7 +503,7 @@ impl World {
         Span(self.rng.random_range(20_000..400_000) << self.plan.options.slow_links)
     }
 
-    fn at(&mut self, at: Time, event: Event) {
+    fn schedule(&mut self, at: Time, event: Event) {
         self.order += 1;
         self.queue.insert((at, self.order), event);
     }
@@ -515,7 +515,7 @@ impl World {
     /// The registration request of a store, with the id and rack of its server.
     fn registration(&self, n: usize, store: Option<StoreId>) -> Register {
         let Register { server_uuid, rack, .. } = register(self.plan.options.server_of(n), None, 0);
-        Register { server_uuid, rack, ..register(n, store, self.servers[n].life) }
+        Register { server_uuid, rack, ..register(n, store, self.servers[n].incarnation) }
     }
 
     fn index(&self, id: StoreId) -> usize {
@@ -524,29 +524,29 @@ impl World {
 
     /// Whether a store has failed permanently. Also true for the nonexistent store that a recovery assigns to
     /// chunks without any replica.
-    fn has_lost(&self, id: StoreId) -> bool {
+    fn is_store_lost(&self, id: StoreId) -> bool {
         self.servers.get(self.index(id)).is_none_or(|server| server.lost)
     }
 
     /// The current incarnation of a store, or 0 for a nonexistent store, whose events are ignored.
-    fn life(&self, n: usize) -> u64 {
-        self.servers.get(n).map_or(0, |server| server.life)
+    fn incarnation(&self, n: usize) -> u64 {
+        self.servers.get(n).map_or(0, |server| server.incarnation)
     }
 
-    fn is_deaf(&self, n: usize) -> bool {
-        self.now < self.servers[n].deaf_until
+    fn is_cut_off_from_masters(&self, n: usize) -> bool {
+        self.now < self.servers[n].masters_unreachable_until
     }
 
     // --- clocks ----------------------------------------------------------------------------
 
     /// The time on a store's clock.
-    fn local(&self, n: usize) -> Time {
+    fn local_time(&self, n: usize) -> Time {
         let now = self.now.0 as i128;
         Time((now + now * self.servers[n].drift_ppm as i128 / 1_000_000) as u64)
     }
 
-    /// The global time at which a store's clock shows `local`.
-    fn global(&self, n: usize, local: Time) -> Time {
+    /// The global time at which a store's clock shows `local_time`.
+    fn global_time(&self, n: usize, local: Time) -> Time {
         let ppm = 1_000_000 + self.servers[n].drift_ppm as i128;
         Time((local.0 as i128 * 1_000_000 / ppm) as u64 + 2)
     }
@@ -560,7 +560,7 @@ impl World {
         if self.plan.options.busy
             && matches!(&input, Input::Peer { msg, data, .. } if !data.is_empty() && was_asked_for(msg))
         {
-            at = at + Span(self.rng.random_range(BUSY_LINK));
+            at = at + Span(self.rng.random_range(BUSY_LINK_NS));
         }
         let last = self.last_arrival.get(&(from, to, bulk)).copied().unwrap_or(Time(0));
         at = at.max(last + Span(1));
@@ -572,21 +572,25 @@ impl World {
             }
         }
         self.last_arrival.insert((from, to, bulk), at);
-        let life = self.servers[to].life;
-        self.at(at, Event::Step { store: to, life, input: Box::new(input) });
+        let incarnation = self.servers[to].incarnation;
+        self.schedule(at, Event::Step { store: to, incarnation, input: Box::new(input) });
     }
 
     /// Delivers an input that does not come from another store, after a link delay.
-    fn tell(&mut self, n: usize, input: Input) {
-        self.later(Event::Step { store: n, life: self.life(n), input: Box::new(input) });
+    fn send_input(&mut self, n: usize, input: Input) {
+        self.schedule_soon(Event::Step {
+            store: n,
+            incarnation: self.incarnation(n),
+            input: Box::new(input),
+        });
     }
 
     // --- processes -------------------------------------------------------------------------
 
     fn restart(&mut self, n: usize) {
         let server = &mut self.servers[n];
-        server.life += 1;
-        server.config.incarnation = server.life;
+        server.incarnation += 1;
+        server.config.incarnation = server.incarnation;
         let recovered = open(server.config.clone(), &mut server.disk);
         let recovered = recovered.unwrap_or_else(|e| panic!("{}: {e}", server.id));
         let node = server.node.insert(Node::new(server.id, recovered));
@@ -595,7 +599,7 @@ impl World {
         }
         (server.done, server.woken_at) = (vec![], None);
         server.validity_table = direct_reads::ValidityTable::default();
-        server.heard = TruncationCursor::default();
+        server.truncation_cursor = TruncationCursor::default();
         self.trace.push(format!("{} restart {n}", self.now.0));
         self.register(n);
     }
@@ -607,13 +611,13 @@ impl World {
             return;
         }
         server.paused = None;
-        server.life += 1;
+        server.incarnation += 1;
         match power {
             true => server.disk.power_lost(&mut self.rng),
             false => server.disk.process_lost(&mut self.rng),
         }
         let (store, session) = (server.id, server.session);
-        if told && self.masters_lead() {
+        if told && self.has_leader() {
             self.apply(master_core::Command::StoreDown { store, session });
         }
         self.trace.push(format!("{} kill {n} power {power} told {told}", self.now.0));
@@ -630,7 +634,7 @@ impl World {
         self.kill(store, false, told);
         self.servers[store].lost = true;
         if !self.plan.options.losses_unsaid {
-            self.at(self.now + after, Event::GiveUp { store });
+            self.schedule(self.now + after, Event::DeclareLost { store });
         }
     }
 
@@ -640,7 +644,7 @@ impl World {
             FaultKind::Fence { writer, crashed } => self.fence(writer, crashed),
             FaultKind::Kill { store, power, told, back_ms } => {
                 self.kill(store, power, told);
-                self.at(self.now + Span::from_ms(back_ms), Event::Restart { store });
+                self.schedule(self.now + Span::from_ms(back_ms), Event::Restart { store });
             }
             FaultKind::Pause { store, ms } => {
                 let until = self.now + Span::from_ms(ms);
@@ -650,22 +654,27 @@ impl World {
                 }
             }
             FaultKind::Hang { store, ms } => {
-                let life = self.servers[store].life;
+                let incarnation = self.servers[store].incarnation;
                 self.servers[store].hung_until = self.now + Span::from_ms(ms);
-                self.at(self.now + Span::from_ms(SELF_FENCE_MS), Event::SelfFence { store, life });
+                self.schedule(
+                    self.now + Span::from_ms(SELF_FENCE_MS),
+                    Event::SelfFence { store, incarnation },
+                );
             }
             FaultKind::Cut { from, to, ms, breaks } => {
                 let until = self.now + Span::from_ms(ms);
                 self.cuts.push(ConnectionFault { from, to, until, breaks });
                 if breaks {
                     // The sender notices the broken connection, and cannot reconnect until the fault ends.
-                    let heard = self.servers[to].id;
-                    self.tell(from, Input::PeerUnreachable { peer: heard });
+                    let peer = self.servers[to].id;
+                    self.send_input(from, Input::PeerUnreachable { peer });
                 }
             }
-            FaultKind::Deaf { store, ms } => self.servers[store].deaf_until = self.now + Span::from_ms(ms),
+            FaultKind::Deaf { store, ms } => {
+                self.servers[store].masters_unreachable_until = self.now + Span::from_ms(ms)
+            }
             FaultKind::Island { store, ms, breaks } => {
-                self.servers[store].deaf_until = self.now + Span::from_ms(ms);
+                self.servers[store].masters_unreachable_until = self.now + Span::from_ms(ms);
                 for other in (0..self.servers.len()).filter(|n| *n != store) {
                     self.inject(FaultKind::Cut { from: store, to: other, ms, breaks });
                     self.inject(FaultKind::Cut { from: other, to: store, ms, breaks });
@@ -673,7 +682,7 @@ impl World {
             }
             FaultKind::Drain { store, ms } => {
                 self.drain(store, true);
-                self.at(self.now + Span::from_ms(ms), Event::Undrain { store });
+                self.schedule(self.now + Span::from_ms(ms), Event::Undrain { store });
             }
             FaultKind::Lose { store, told, after_ms } => self.lose(store, told, Span::from_ms(after_ms)),
             FaultKind::SetBack { store, after_ms } => self.take_image(store, Span::from_ms(after_ms)),
@@ -688,17 +697,19 @@ impl World {
             FaultKind::Complete { chunk } => self.begin_truncation(chunk, Purpose::Complete),
             FaultKind::Damage { chunk } => self.damage(chunk),
             FaultKind::Checkpoint { store } if self.plan.options.compactions && self.plan.seed % 4 == 1 => {
-                self.tell(store, Input::Compact)
+                self.send_input(store, Input::Compact)
             }
-            FaultKind::Checkpoint { store } => self.tell(store, Input::Checkpoint { defragments: true }),
+            FaultKind::Checkpoint { store } => {
+                self.send_input(store, Input::Checkpoint { defragments: true })
+            }
         }
     }
 
-    fn mend_what_is_over(&mut self) {
+    fn end_expired_faults(&mut self) {
         let now = self.now;
-        let over: Vec<ConnectionFault> = self.cuts.extract_if(.., |c| c.until <= now).collect();
-        for cut in over.into_iter().filter(|c| c.breaks) {
-            self.tell(cut.from, Input::PeerReset { peer: self.servers[cut.to].id });
+        let expired: Vec<ConnectionFault> = self.cuts.extract_if(.., |c| c.until <= now).collect();
+        for cut in expired.into_iter().filter(|c| c.breaks) {
+            self.send_input(cut.from, Input::PeerReset { peer: self.servers[cut.to].id });
         }
         for n in 0..self.servers.len() {
             self.servers[n].paused.take_if(|until| *until <= now);
@@ -706,10 +717,10 @@ impl World {
     }
 
     fn step(&mut self, n: usize, input: Input) {
-        let now = self.local(n);
+        let now = self.local_time(n);
         if let Input::Master { handle, answer, .. } = &input {
-            let said = answer.as_ref().map(|c| (c.epoch, c.primary, &c.members, c.sealed));
-            self.trace.push(format!("{} masters->s{} {handle} {said:?}", self.now.0, n + 1));
+            let summary = answer.as_ref().map(|c| (c.epoch, c.primary, &c.members, c.sealed));
+            self.trace.push(format!("{} masters->s{} {handle} {summary:?}", self.now.0, n + 1));
         }
         if let Input::Coded { .. } | Input::StillCoded { .. } | Input::WithoutFile { .. } = &input {
             self.trace.push(format!("{} masters->s{} {input:?}", self.now.0, n + 1));
@@ -719,7 +730,7 @@ impl World {
         node.step(now, input, &mut out);
         node.check();
         let deadline = node.deadline();
-        let life = self.servers[n].life;
+        let incarnation = self.servers[n].incarnation;
         if let Some(fingerprint) = &mut self.fingerprint {
             out.iter().for_each(|output| fingerprint.add(n, output));
         }
@@ -729,33 +740,33 @@ impl World {
             }
         }
         for output in out {
-            self.output(n, life, output);
+            self.output(n, incarnation, output);
         }
         let due = deadline.filter(|at| self.servers[n].woken_at != Some(*at));
         if let Some(at) = due {
             self.servers[n].woken_at = Some(at);
-            let at = self.global(n, at).max(self.now + Span(1));
-            self.at(at, Event::Wake { store: n, life });
+            let at = self.global_time(n, at).max(self.now + Span(1));
+            self.schedule(at, Event::Wake { store: n, incarnation });
         }
     }
 
-    fn output(&mut self, n: usize, life: u64, output: Output) {
+    fn output(&mut self, n: usize, incarnation: u64, output: Output) {
         match output {
             Output::Disk(op) => {
                 if self.plan.options.rough_disks {
                     self.servers[n].disk.begin(&op);
                 }
                 let read = matches!(op.kind, DiskKind::Read { .. });
-                let slow = self.rng.random_bool(if read { SLOW_READ } else { SLOW });
+                let slow = self.rng.random_bool(if read { SLOW_READ_CHANCE } else { SLOW_CHANCE });
                 let doubled = self.plan.options.slow_disks;
-                let delay = if slow { SLOW_DISK } else { (30_000 << doubled)..(900_000 << doubled) };
+                let delay = if slow { SLOW_DISK_NS } else { (30_000 << doubled)..(900_000 << doubled) };
                 let delay = Span(self.rng.random_range(delay));
-                self.at(self.now + delay, Event::Disk { store: n, life, op });
+                self.schedule(self.now + delay, Event::Disk { store: n, incarnation, op });
             }
             Output::Peer { to, msg, data } => {
                 let (from, to_n) = (self.servers[n].id, self.index(to));
                 if to_n >= self.servers.len() {
-                    return self.tell(n, Input::PeerUnreachable { peer: to });
+                    return self.send_input(n, Input::PeerUnreachable { peer: to });
                 }
                 if self.servers[to_n].node.is_none() {
                     return self.deliver(to_n, n, false, Input::PeerUnreachable { peer: to });
@@ -777,30 +788,39 @@ impl World {
             Output::Reply { conn: check::CHECKER, request, msg, data } => {
                 self.on_checker_reply(request, msg, data)
             }
-            Output::Reply { conn, msg, data, .. } if conn >= range_reads::RANGE_READERS => {
+            Output::Reply { conn, msg, data, .. } if conn >= range_reads::FIRST_RANGE_READ_CONN => {
                 self.on_range_read(conn, msg, data)
             }
-            Output::Reply { conn, request, msg, .. } if conn >= TRUNCATORS => {
-                self.on_truncator_reply((conn - TRUNCATORS) as usize, request, msg)
+            Output::Reply { conn, request, msg, .. } if conn >= FIRST_TRUNCATE_CONN => {
+                self.on_truncator_reply((conn - FIRST_TRUNCATE_CONN) as usize, request, msg)
             }
-            Output::Reply { conn, msg, .. } if conn >= CLONERS => self.on_fork_reply(conn - CLONERS, msg),
-            Output::Reply { conn, msg, .. } if conn >= LOCATORS => self.on_located(n, life, conn, msg),
-            Output::Reply { conn, msg, data, .. } if conn >= READERS => self.on_read_reply(conn, msg, data),
+            Output::Reply { conn, msg, .. } if conn >= FIRST_CLONE_CONN => {
+                self.on_fork_reply(conn - FIRST_CLONE_CONN, msg)
+            }
+            Output::Reply { conn, msg, .. } if conn >= FIRST_LOCATE_CONN => {
+                self.on_located(n, incarnation, conn, msg)
+            }
+            Output::Reply { conn, msg, data, .. } if conn >= FIRST_READ_CONN => {
+                self.on_read_reply(conn, msg, data)
+            }
             Output::Reply { conn, request, msg, .. } => {
-                let stamp = self.servers[n].node.as_ref().map_or(0, |node| node.snapshot());
+                let known_snapshot = self.servers[n].node.as_ref().map_or(0, |node| node.snapshot());
                 let writer = &mut self.writers[conn as usize];
-                writer.stamp = writer.stamp.max(stamp);
+                writer.known_snapshot = writer.known_snapshot.max(known_snapshot);
                 self.on_write_reply(conn as usize, n, request, msg)
             }
             Output::Master(ask) => {
                 if self.disturb_job(n, ask) {
                     return;
                 }
-                let slow = self.rng.random_bool(SLOW);
-                let delay = if slow { SLOW_MASTERS } else { 200_000..2_000_000 };
+                let slow = self.rng.random_bool(SLOW_CHANCE);
+                let delay = if slow { SLOW_MASTERS_NS } else { 200_000..2_000_000 };
                 let at = self.now + Span(self.rng.random_range(delay));
                 let session = self.servers[n].session;
-                self.at(at, Event::Ask { store: n, life, session, ask, since: self.now });
+                self.schedule(
+                    at,
+                    Event::MasterRequest { store: n, incarnation, session, ask, since: self.now },
+                );
             }
             Output::Renewed(renewed) => self.on_renewed(n, renewed),
             Output::SessionOver(session) => self.on_session_over(n, session),
@@ -819,7 +839,8 @@ impl World {
         /// If the cluster is not at rest after this many events, it is stuck.
         const EVENTS_MAX: u64 = 3_000_000;
         for _ in 0..EVENTS_MAX {
-            if self.faults_left == 0 && self.is_well() && self.writers.iter().all(|w| self.has_written(w)) {
+            if self.faults_left == 0 && self.is_healthy() && self.writers.iter().all(|w| self.has_written(w))
+            {
                 return;
             }
             self.next();
@@ -844,7 +865,7 @@ impl World {
 
     /// Whether a client has written everything, or cannot because its chunk is lost.
     fn has_written(&self, writer: &Writer) -> bool {
-        writer.left == 0 && writer.wanted.is_none() || self.is_lost(writer.config.handle)
+        writer.left == 0 && writer.pending.is_none() || self.is_lost(writer.config.handle)
     }
 
     /// Whether the masters report the chunk as lost.
@@ -875,27 +896,27 @@ impl World {
     }
 
     /// Whether all stores are up with a lease, and all chunks have all replicas.
-    fn is_well(&self) -> bool {
+    fn is_healthy(&self) -> bool {
         let now = self.now;
-        let well = |s: &Server| s.node.is_some() && s.paused.is_none() && s.deaf_until <= now;
+        let well = |s: &Server| s.node.is_some() && s.paused.is_none() && s.masters_unreachable_until <= now;
         let unsaid = self.plan.options.losses_unsaid;
         let gone = |s: &Server| s.lost && (unsaid || self.masters.state.is_declared_lost(s.id));
-        self.masters_lead()
+        self.has_leader()
             && self.cuts.is_empty()
             && self.masters.state.draining().next().is_none()
             && self.masters.state.moving().next().is_none()
             && self.masters.state.jobs().keys().all(|h| self.is_lost(*h))
             && self.servers.iter().all(|s| gone(s) || well(s) && self.is_up(s.id))
-            && self.handles.iter().all(|h| self.is_whole(*h))
-            && self.masters.state.forks().all(|h| self.is_whole(h))
+            && self.handles.iter().all(|h| self.is_fully_replicated(*h))
+            && self.masters.state.forks().all(|h| self.is_fully_replicated(h))
             && self.clones_are_over()
             && self.truncations_are_over()
-            && self.cloned().into_iter().all(|h| self.is_whole(h))
+            && self.cloned().into_iter().all(|h| self.is_fully_replicated(h))
     }
 
     /// Whether the chunk has all its replicas on different servers, none of them on a lost store, and no repair in progress.
     /// Also true if it was lost or deleted.
-    fn is_whole(&self, handle: ChunkHandle) -> bool {
+    fn is_fully_replicated(&self, handle: ChunkHandle) -> bool {
         if self.is_lost(handle) || self.is_deleted(handle) {
             return true;
         }
@@ -907,7 +928,7 @@ impl World {
         let servers: BTreeSet<usize> = members.iter().map(|id| self.server_of(*id)).collect();
         members.len() == self.plan.options.replicas as usize
             && (servers.len() == members.len() || self.plan.options.second_disks == 0)
-            && !members.iter().any(|m| self.has_lost(*m))
+            && !members.iter().any(|m| self.is_store_lost(*m))
             && self.masters.state.repair(handle).is_none()
     }
 
@@ -916,16 +937,16 @@ impl World {
         let ((at, _), event) =
             self.queue.pop_first().expect("the masters' background tasks always add events");
         self.now = self.now.max(at);
-        self.mend_what_is_over();
-        if let Some((n, life)) = event.process() {
+        self.end_expired_faults();
+        if let Some((n, incarnation)) = event.process() {
             if n >= self.servers.len() {
                 return;
             }
             if let Some(end) = self.servers[n].paused {
                 // Defer the event until the pause ends. Deferred events keep their order.
-                return self.at(end + Span(1), event);
+                return self.schedule(end + Span(1), event);
             }
-            if self.servers[n].life != life {
+            if self.servers[n].incarnation != incarnation {
                 return;
             }
         }
@@ -935,9 +956,12 @@ impl World {
                 self.inject(self.plan.faults[number].what.clone());
             }
             Event::Step { store, input, .. } => self.step(store, *input),
-            Event::Disk { store, life, op } if self.now < self.servers[store].hung_until => {
+            Event::Disk { store, incarnation, op } if self.now < self.servers[store].hung_until => {
                 // Disk operations keep their order.
-                self.at(self.servers[store].hung_until + Span(1), Event::Disk { store, life, op });
+                self.schedule(
+                    self.servers[store].hung_until + Span(1),
+                    Event::Disk { store, incarnation, op },
+                );
             }
             Event::Disk { store, op, .. } => {
                 let disk = &mut self.servers[store].disk;
@@ -960,35 +984,37 @@ impl World {
             Event::Read => self.begin_read(),
             Event::RangeRead => self.begin_range_read(),
             Event::Locate => self.begin_locate(),
-            Event::DirectRead { store, life, told } => self.read_directly(store, life, *told),
+            Event::DirectRead { store, incarnation, location } => {
+                self.read_directly(store, incarnation, *location)
+            }
             Event::Register { store, .. } => self.register(store),
             Event::SendHeartbeat { store, session, .. } => self.send_heartbeat(store, session),
-            Event::Heartbeat { store, life, session, sent, confirmed, snapshot, fences } => {
+            Event::Heartbeat { store, incarnation, session, sent, confirmed, snapshot, fences } => {
                 // If the process has died in the meantime, its lease is over, and the heartbeat has no
                 // effect.
-                if self.servers[store].life == life {
+                if self.servers[store].incarnation == incarnation {
                     self.on_heartbeat(store, session, sent, confirmed, snapshot, fences);
                 }
             }
             Event::HeartbeatAnswer { store, answer, .. } => self.on_heartbeat_answer(store, *answer),
-            Event::Lapsed { store, session, .. } => {
+            Event::LeaseExpired { store, session, .. } => {
                 if self.servers[store].session == session {
                     self.register(store);
                 }
             }
-            Event::Ask { store, life, session, ask, since } => {
-                if self.servers[store].life == life {
+            Event::MasterRequest { store, incarnation, session, ask, since } => {
+                if self.servers[store].incarnation == incarnation {
                     self.on_store_request(store, session, ask, since);
                 }
             }
-            Event::GivenUp { store, session, ask } => self.on_request_given_up(store, session, ask),
+            Event::AbandonedRequest { store, session, ask } => self.on_abandoned_request(store, session, ask),
             Event::EarlyHeartbeat { store, session, .. } => self.send_one_heartbeat(store, session),
-            Event::CloneOver { number } => self.give_up_clone(number),
-            Event::Truncator { number } => self.on_truncator_timeout(number),
-            Event::Tend => self.tend(),
+            Event::CloneTimeout { number } => self.give_up_clone(number),
+            Event::TruncationTimeout { number } => self.on_truncator_timeout(number),
+            Event::LeaderTick => self.leader_tick(),
             Event::SelfFence { store, .. } => self.self_fence(store),
             Event::Undrain { store } => self.drain(store, false),
-            Event::GiveUp { store } => self.give_up(store),
+            Event::DeclareLost { store } => self.declare_lost(store),
             Event::SetBack { store, image } => self.set_back(store, image),
             Event::Recover => self.recover_masters(),
         }

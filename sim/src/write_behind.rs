@@ -11,7 +11,7 @@ mod plan;
 mod programs;
 pub(crate) mod scheduler;
 
-use crate::run::{Failure, quietly};
+use crate::run::{Failure, catch_panic};
 use client_core::Attempts;
 use common::limits::CLIENT_RETRY_MS;
 use common::wire::client_master::{Attr, MasterReply, MasterRequest};
@@ -26,16 +26,16 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
 /// Number of recent lines that the trace keeps.
-const TRACE: usize = 80;
+const TRACE_LINES_MAX: usize = 80;
 /// A client sends a request again after this time.
-const ATTEMPT: Span = Span::from_ms(1200);
+const ATTEMPT_TIMEOUT: Span = Span::from_ms(1200);
 
 /// While stores hang for longer than this, tasks poll less often, which keeps the run fast.
 const SHORT_HANG: Span = Span::from_ms(5000);
 
 /// Why a file's data could not be written to the stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Unstored {
+enum StoreError {
     /// The write timed out.
     Unknown,
     /// The stores refuse the data permanently.
@@ -56,7 +56,7 @@ struct Data {
 
 struct Request {
     reply: RefCell<Option<MasterReply>>,
-    asks: TaskId,
+    requester: TaskId,
     process: Process,
 }
 
@@ -66,21 +66,21 @@ struct World {
     /// Which change each request is for. Several requests can be for the same one.
     changes: RefCell<BTreeMap<RequestId, u64>>,
     /// The changes that the masters have carried out.
-    carried_out: RefCell<BTreeSet<u64>>,
+    applied: RefCell<BTreeSet<u64>>,
     masters: RefCell<Masters>,
     model: RefCell<Model>,
     files: RefCell<BTreeMap<FileId, Data>>,
     trace: RefCell<VecDeque<String>>,
     /// Partitioned processes, and when each partition ends.
-    cut: RefCell<BTreeMap<Process, Time>>,
+    partitioned_until: RefCell<BTreeMap<Process, Time>>,
     /// How likely a message is lost at present.
     losses: Cell<f64>,
 }
 
 impl World {
-    fn note(&self, what: impl FnOnce() -> String) {
+    fn add_trace(&self, what: impl FnOnce() -> String) {
         let mut trace = self.trace.borrow_mut();
-        if trace.len() == TRACE {
+        if trace.len() == TRACE_LINES_MAX {
             trace.pop_front();
         }
         let now = self.tasks.now().0;
@@ -88,33 +88,28 @@ impl World {
     }
 
     /// Sends a request that changes nothing.
-    async fn question(
-        self: &Rc<Self>,
-        by: Asker,
-        request: MasterRequest,
-        limit: Span,
-    ) -> Option<MasterReply> {
-        let deadline = self.tasks.awake() + limit;
-        self.ask(by, request, &mut Attempts::of_question(), deadline).await
+    async fn query(self: &Rc<Self>, by: Asker, request: MasterRequest, limit: Span) -> Option<MasterReply> {
+        let deadline = self.tasks.monotonic_now() + limit;
+        self.send_request(by, request, &mut Attempts::of_question(), deadline).await
     }
 
     /// Sends a request to the masters until it is answered, or may not be sent again. Messages are lost,
     /// late, and repeated. `deadline` is on the clock of `Scheduler::monotonic_now`.
-    async fn ask(
+    async fn send_request(
         self: &Rc<Self>,
         by: Asker,
         request: MasterRequest,
         attempts: &mut Attempts,
         deadline: Time,
     ) -> Option<MasterReply> {
-        while self.tasks.awake() < deadline && attempts.begin(self.tasks.now()) {
-            let (asks, process) = (self.tasks.current(), self.tasks.process());
-            let sent = Rc::new(Request { reply: RefCell::default(), asks, process });
+        while self.tasks.monotonic_now() < deadline && attempts.begin(self.tasks.now()) {
+            let (requester, process) = (self.tasks.current(), self.tasks.process());
+            let sent = Rc::new(Request { reply: RefCell::default(), requester, process });
             let copies = if self.tasks.chance(0.02) { 2 } else { 1 };
             for _ in 0..copies {
                 self.tasks.spawn(0, self.clone().deliver(by, request.clone(), sent.clone()));
             }
-            let until = self.tasks.now() + ATTEMPT.min(deadline.since(self.tasks.awake()));
+            let until = self.tasks.now() + ATTEMPT_TIMEOUT.min(deadline.since(self.tasks.monotonic_now()));
             while sent.reply.borrow().is_none() && self.tasks.now() < until {
                 self.tasks.wait(until).await;
             }
@@ -137,13 +132,14 @@ impl World {
         self.transmit().await;
         if !self.is_lost(&sent) {
             sent.reply.borrow_mut().get_or_insert(reply);
-            self.tasks.wake(sent.asks);
+            self.tasks.wake(sent.requester);
         }
     }
 
     fn is_lost(&self, sent: &Request) -> bool {
-        let is_cut = self.cut.borrow().get(&sent.process).is_some_and(|until| self.tasks.now() < *until);
-        is_cut || self.tasks.chance(self.losses.get())
+        let is_partitioned =
+            self.partitioned_until.borrow().get(&sent.process).is_some_and(|until| self.tasks.now() < *until);
+        is_partitioned || self.tasks.chance(self.losses.get())
     }
 
     async fn transmit(&self) {
@@ -152,7 +148,7 @@ impl World {
     }
 
     /// Sleeps between two polls of a condition, for longer during a long hang of the stores.
-    async fn look_again(&self, ms: u64) {
+    async fn poll_delay(&self, ms: u64) {
         let hangs_long = self.plan.hangs(self.tasks.now())
             && self.tasks.now().since(self.plan.hang.start) > SHORT_HANG
             && self.plan.hang.end.since(self.tasks.now()) > SHORT_HANG;
@@ -166,23 +162,23 @@ impl World {
     }
 
     /// Writes the present bytes of a file to all replicas.
-    async fn store(&self, file: FileId) -> Result<(), Unstored> {
+    async fn store(&self, file: FileId) -> Result<(), StoreError> {
         let (length, began) = (self.written(file), self.tasks.now());
         let is_slow = self.tasks.chance(self.plan.slow_stores);
         let ms = if is_slow { self.tasks.random(100..4000) } else { self.tasks.random(1..20) };
         self.tasks.sleep_ms(ms).await;
         while self.plan.hangs(self.tasks.now()) {
             if self.tasks.now().since(began) >= Span::from_ms(CLIENT_RETRY_MS) {
-                return Err(Unstored::Unknown);
+                return Err(StoreError::Unknown);
             }
-            self.look_again(20).await;
+            self.poll_delay(20).await;
         }
         let is_refused = self.tasks.chance(self.plan.refusals);
         let mut files = self.files.borrow_mut();
         let data = files.entry(file).or_default();
         data.is_refused |= is_refused;
         if data.is_refused {
-            return Err(Unstored::Refused);
+            return Err(StoreError::Refused);
         }
         data.durable = data.durable.max(length);
         Ok(())
@@ -230,7 +226,7 @@ impl World {
 
 /// Counts of a finished run.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Done {
+pub struct Stats {
     /// Changes of names.
     pub changes: u64,
     /// The subset of `changes` that mounts made locally and sent later.
@@ -243,21 +239,21 @@ pub struct Done {
 ///
 /// # Errors
 /// A guarantee is broken.
-pub fn run(seed: u64) -> Result<Done, Failure> {
+pub fn run(seed: u64) -> Result<Stats, Failure> {
     let tasks = Scheduler::new(seed);
     let world = Rc::new(World {
         plan: Plan::new(&tasks),
         tasks,
         changes: RefCell::default(),
-        carried_out: RefCell::default(),
+        applied: RefCell::default(),
         masters: RefCell::default(),
         model: RefCell::default(),
         files: RefCell::default(),
         trace: RefCell::default(),
-        cut: RefCell::default(),
+        partitioned_until: RefCell::default(),
         losses: Cell::new(0.002),
     });
-    let outcome = quietly(|| {
+    let outcome = catch_panic(|| {
         programs::run(&world);
         world.check_names();
         world.check_state();
@@ -265,7 +261,7 @@ pub fn run(seed: u64) -> Result<Done, Failure> {
         let (delayed, ended) = masters.holders.values().fold((0, 0), |(changes, ended), known| {
             (changes + known.changes, ended + u64::from(known.is_over))
         });
-        Done { changes: world.model.borrow().len() as u64, delayed, ended }
+        Stats { changes: world.model.borrow().len() as u64, delayed, ended }
     });
     outcome.map_err(|what| Failure {
         what,

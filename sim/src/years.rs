@@ -6,7 +6,7 @@ mod checks;
 mod cluster;
 mod tenants;
 
-use crate::run::{Failure, quietly};
+use crate::run::{Failure, catch_panic};
 use cluster::{Cluster, Condition};
 use common::limits::CHUNK_BYTES_MAX;
 use common::wire::client_master::{Mutation, Owner, Policy};
@@ -29,7 +29,7 @@ const CAPACITY_MIN: u64 = 512 << 20;
 
 /// Statistics of one or more runs.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Done {
+pub struct Stats {
     /// Replicas that were copied.
     pub copies: u64,
     /// The subset of `copies` that moved to another disk of the same server.
@@ -40,11 +40,11 @@ pub struct Done {
     pub refusals: u64,
 }
 
-impl std::ops::Add for Done {
-    type Output = Done;
+impl std::ops::Add for Stats {
+    type Output = Stats;
 
-    fn add(self, other: Done) -> Done {
-        Done {
+    fn add(self, other: Stats) -> Stats {
+        Stats {
             copies: self.copies + other.copies,
             within_servers: self.within_servers + other.within_servers,
             jobs: self.jobs + other.jobs,
@@ -57,33 +57,35 @@ impl std::ops::Add for Done {
 ///
 /// # Errors
 /// A check has failed.
-pub fn run(seed: u64) -> Result<Done, Failure> {
-    let mut life = Life {
+pub fn run(seed: u64) -> Result<Stats, Failure> {
+    let mut life = Lifetime {
         cluster: Cluster::new(seed),
         rng: StdRng::seed_from_u64(seed),
         racks: vec![],
         directories: vec![],
     };
     let outcome =
-        quietly(|| if seed % 5 == 4 { tenants::run(&mut life.cluster, &mut life.rng) } else { life.run() });
+        catch_panic(
+            || if seed % 5 == 4 { tenants::run(&mut life.cluster, &mut life.rng) } else { life.run() },
+        );
     outcome.map(|()| life.cluster.done).map_err(|what| Failure { what, trace: life.cluster.trace })
 }
 
 /// A cluster and the generator of its random events.
-struct Life {
+struct Lifetime {
     cluster: Cluster,
     rng: StdRng,
     racks: Vec<String>,
     directories: Vec<String>,
 }
 
-impl Life {
+impl Lifetime {
     fn run(&mut self) {
         // Some clusters start at the last state machine version without the planner, and are upgraded
         // halfway.
         let upgrade_at = if self.rng.random_bool(0.2) { EVENTS / 2 } else { 0 };
         self.cluster.apply(Command::Rules { number: Feature::Planner.version() - 1 });
-        self.found();
+        self.bootstrap();
         for event in 0..EVENTS {
             if event == upgrade_at {
                 self.cluster.apply(Command::Rules { number: RULES });
@@ -91,22 +93,22 @@ impl Life {
             if event < 2 {
                 self.fill()
             } else {
-                self.happen()
+                self.random_event()
             }
             match self.rng.random_bool(0.6) || event == EVENTS - 1 {
-                true => self.rest(),
-                false => self.cluster.pass(Span::from_ms(self.rng.random_range(0..30_000))),
+                true => self.settle_and_check(),
+                false => self.cluster.run_for(Span::from_ms(self.rng.random_range(0..30_000))),
             }
         }
         self.cluster.state.check();
     }
 
-    fn rest(&mut self) {
+    fn settle_and_check(&mut self) {
         self.cluster.settle();
         checks::at_rest(&mut self.cluster, &self.directories);
     }
 
-    fn found(&mut self) {
+    fn bootstrap(&mut self) {
         let servers = if self.rng.random_bool(0.03) {
             self.rng.random_range(20..150)
         } else {
@@ -167,7 +169,7 @@ impl Life {
 
     fn fill(&mut self) {
         let (directory, length_max) = (self.directory(), CHUNK_BYTES_MAX >> self.rng.random_range(0..2));
-        self.cluster.note(format!("{directory} is filled"));
+        self.cluster.add_trace(format!("{directory} is filled"));
         let room = CHUNKS_MAX.saturating_sub(self.cluster.files().count());
         for _ in 0..self.rng.random_range(0..=room) {
             if !self.cluster.add_file(&directory, self.rng.random_range(length_max / 4..=length_max)) {
@@ -176,7 +178,7 @@ impl Life {
         }
     }
 
-    fn happen(&mut self) {
+    fn random_event(&mut self) {
         let working: Vec<StoreId> = self
             .cluster
             .disks()
@@ -188,7 +190,7 @@ impl Life {
             0 | 1 => self.fill(),
             2 => {
                 let (files, share): (Vec<_>, f64) = (self.cluster.files().collect(), self.rng.random());
-                self.cluster.note(format!("{share:.2} of the files are deleted"));
+                self.cluster.add_trace(format!("{share:.2} of the files are deleted"));
                 files
                     .into_iter()
                     .filter(|_| self.rng.random_bool(share))
@@ -196,10 +198,10 @@ impl Life {
             }
             3 => self.add_server(),
             4 => {
-                self.rest();
-                let (moved, was_well) = (self.cluster.moved_bytes, checks::is_well(&self.cluster));
+                self.settle_and_check();
+                let (moved, was_well) = (self.cluster.moved_bytes, checks::is_healthy(&self.cluster));
                 let added = self.add_disk(disk);
-                self.rest();
+                self.settle_and_check();
                 if was_well {
                     checks::few_bytes_have_moved(&self.cluster, added, self.cluster.moved_bytes - moved);
                 }
@@ -217,7 +219,7 @@ impl Life {
                 let server = self.cluster.state.store(disk).expect("it has registered").server;
                 let undone = self.cluster.state.draining().next().filter(|_| self.rng.random_bool(0.7));
                 let drain = Mutation::Drain { server: undone.unwrap_or(server), on: undone.is_none() };
-                self.cluster.note(format!("{drain:?}"));
+                self.cluster.add_trace(format!("{drain:?}"));
                 self.cluster.mutate(drain);
             }
             8 => {
@@ -225,7 +227,7 @@ impl Life {
                 let off: Vec<StoreId> =
                     working.into_iter().filter(|id| self.cluster.disk(*id).register.rack == rack).collect();
                 off.iter().for_each(|id| self.cluster.set_condition(*id, Condition::Off));
-                self.cluster.pass(Span::from_ms(self.rng.random_range(5000..90_000)));
+                self.cluster.run_for(Span::from_ms(self.rng.random_range(5000..90_000)));
                 if self.rng.random_bool(0.5) {
                     self.fill();
                 }
@@ -263,7 +265,7 @@ impl Life {
                 ErasurePolicy::On { code, after_ms: 0 }
             }
         };
-        self.cluster.note(format!("{path}: {policy:?}"));
+        self.cluster.add_trace(format!("{path}: {policy:?}"));
         self.cluster.mutate(Mutation::SetErasure { path: path.into(), policy: Some(policy) });
     }
 }

@@ -2,14 +2,14 @@
 
 mod seeds;
 
-use sim::coherence::{Done, run};
+use sim::coherence::{Stats, run};
 
 const SEEDS: u64 = 150;
 
 #[test]
 fn every_mount_sees_each_finished_change() {
     let seeds = seeds::seeds(SEEDS);
-    let mut all = Done::default();
+    let mut all = Stats::default();
     for seed in seeds.clone() {
         match run(seed) {
             Ok(done) => all = all + done,

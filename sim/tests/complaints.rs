@@ -46,8 +46,8 @@ fn stat(config: &ChunkConfig) -> Input {
 /// Runs a primary that gets `writes` writes, one every 30 ms. `member` answers for the other replicas, and
 /// the masters refuse everything. Returns each reported replica, and the number of answered writes.
 fn run(writes: u64, member: impl FnMut(StoreId, Peer) -> Option<Peer>) -> (Vec<StoreId>, usize) {
-    let (told, written) = run_chunks(1, writes, member);
-    (told.into_iter().map(|(_, accused)| accused).collect(), written)
+    let (reports, written) = run_chunks(1, writes, member);
+    (reports.into_iter().map(|(_, accused)| accused).collect(), written)
 }
 
 /// Like `run`, with writes to several chunks in turn. Also returns when each report was sent, in
@@ -57,7 +57,7 @@ fn run_chunks(
     writes: u64,
     member: impl FnMut(StoreId, Peer) -> Option<Peer>,
 ) -> (Vec<(u64, StoreId)>, usize) {
-    run_told(chunks, writes, None, member)
+    run_reconfigured(chunks, writes, None, member)
 }
 
 /// At `at_ms`, a client comes with a newer configuration of a chunk, which the masters then have, too.
@@ -67,7 +67,7 @@ struct Reconfiguration {
 }
 
 /// Like `run_chunks`, with an optional change of a chunk's configuration.
-fn run_told(
+fn run_reconfigured(
     chunks: u64,
     writes: u64,
     reconfiguration: Option<Reconfiguration>,
@@ -189,21 +189,21 @@ fn is_second(msg: &Peer) -> bool {
 
 #[test]
 fn a_replica_that_acknowledges_other_chunks_gets_more_time() {
-    let (told, _) = run_chunks(2, ALWAYS, |from, msg| {
+    let (reports, _) = run_chunks(2, ALWAYS, |from, msg| {
         acknowledged(msg.clone()).filter(|_| from == MEMBERS[0] || !is_second(&msg))
     });
-    let first = told.first().expect("the replica is reported in the end").0;
+    let first = reports.first().expect("the replica is reported in the end").0;
     let within = BUSY_TIMEOUT_MS..BUSY_TIMEOUT_MS + 100;
-    assert!(within.contains(&first) && told.iter().all(|(_, who)| *who == MEMBERS[1]), "{told:?}");
+    assert!(within.contains(&first) && reports.iter().all(|(_, who)| *who == MEMBERS[1]), "{reports:?}");
     // If it falls silent altogether, the shorter timeout applies from then on.
     let mut acknowledgements = 0;
-    let (told, _) = run_chunks(2, ALWAYS, |from, msg| {
+    let (reports, _) = run_chunks(2, ALWAYS, |from, msg| {
         let answers = from == MEMBERS[0] || !is_second(&msg) && acknowledgements < 20;
         let answer = acknowledged(msg).filter(|_| answers);
         acknowledgements += u64::from(answer.is_some() && from == MEMBERS[1]);
         answer
     });
-    let first = told.first().expect("the replica is reported").0;
+    let first = reports.first().expect("the replica is reported").0;
     // A write to this chunk comes every 60 ms.
     let within = 20 * 60 + APPLY_TIMEOUT_MS - 200..20 * 60 + APPLY_TIMEOUT_MS + 200;
     assert!(within.contains(&first), "reported after {first} ms, not within {within:?}");
@@ -214,14 +214,14 @@ fn a_write_is_repeated_until_the_replica_has_space() {
     // Together, the refusals take longer than the timeout for a silent replica.
     const REFUSALS: u32 = 50;
     let mut refused = 0;
-    let (told, written) = run(10, |to, msg| match msg {
+    let (reports, written) = run(10, |to, msg| match msg {
         Peer::Apply { handle, epoch, .. } if to == MEMBERS[1] && refused < REFUSALS => {
             refused += 1;
             Some(Peer::ApplyRefused { handle, epoch, applied: Serial(0), code: Code::Busy })
         }
         msg => acknowledged(msg),
     });
-    assert!(told.is_empty(), "{told:?} were reported");
+    assert!(reports.is_empty(), "{reports:?} were reported");
     assert_eq!((refused, written), (REFUSALS, 10));
 }
 
@@ -233,7 +233,7 @@ fn a_new_epoch_without_an_answer_is_sent_again_soon() {
     let next = config(handle, Epoch::first(0).next());
     let reconfiguration = Some(Reconfiguration { at_ms: SPAN_MS / 2, config: next });
     let mut asked = 0;
-    let (accused, _) = run_told(2, ALWAYS, reconfiguration, |to, msg| {
+    let (accused, _) = run_reconfigured(2, ALWAYS, reconfiguration, |to, msg| {
         asked += u64::from(to == MEMBERS[1] && matches!(msg, Peer::NewEpoch { .. }));
         acknowledged(msg)
     });

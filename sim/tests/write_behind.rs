@@ -2,17 +2,17 @@
 
 mod seeds;
 
-use sim::write_behind::{Done, run};
+use sim::write_behind::{Stats, run};
 
 const SEEDS: u64 = 150;
 
 #[test]
 fn mounts_that_delay_changes_agree_with_one_tree() {
     let seeds = seeds::seeds(SEEDS);
-    let mut all = Done::default();
+    let mut all = Stats::default();
     for seed in seeds.clone() {
         match run(seed) {
-            Ok(Done { changes, delayed, ended }) => {
+            Ok(Stats { changes, delayed, ended }) => {
                 all.changes += changes;
                 all.delayed += delayed;
                 all.ended += ended;

@@ -2,7 +2,7 @@
 
 mod seeds;
 
-use sim::years::{Done, run};
+use sim::years::{Stats, run};
 
 const SEEDS: u64 = 40;
 
@@ -22,7 +22,7 @@ fn lives_that_failed_once() {
 #[test]
 fn chunks_get_to_their_places_safely_and_stay_there() {
     let seeds = seeds::seeds(SEEDS);
-    let mut all = Done::default();
+    let mut all = Stats::default();
     for seed in seeds.clone() {
         match run(seed) {
             Ok(done) => all = all + done,

@@ -19,7 +19,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 /// Timeout for the gateway's replies. A put gets one more second for each block.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum size of a listing or an error.
 const XML_BYTES_MAX: usize = 8 << 20;
 /// Characters that are percent-encoded in query values.
@@ -40,7 +40,7 @@ pub(super) struct Endpoint {
 
 impl Endpoint {
     /// Reads the endpoint and the key from the `AWS_*` environment variables.
-    pub fn of_environment() -> anyhow::Result<Endpoint> {
+    pub fn from_environment() -> anyhow::Result<Endpoint> {
         let variable = |name| {
             std::env::var(name).ok().with_context(|| {
                 format!("{name} is not set; after `cairn up --s3`, run `. cairn-data/gateway/env`")
@@ -107,7 +107,9 @@ impl Connection {
     /// Reads an object, and returns its length.
     pub async fn get(&mut self, key: &str) -> anyhow::Result<u64> {
         let (mut answer, mut length) = (self.send(Method::GET, key, "", Bytes::new(), 0).await?, 0);
-        while let Some(frame) = timeout(SILENCE_MAX, answer.frame()).await.context("the gateway is silent")? {
+        while let Some(frame) =
+            timeout(REPLY_TIMEOUT, answer.frame()).await.context("the gateway is silent")?
+        {
             length += frame?.data_ref().map_or(0, |data| data.len() as u64);
         }
         Ok(length)
@@ -155,7 +157,7 @@ impl Connection {
         let about = || format!("{method} http://{}{path}", self.endpoint.address);
         self.sender.ready().await.with_context(about)?;
         let answer =
-            timeout(SILENCE_MAX + Duration::from_secs(count), self.sender.send_request(request)).await;
+            timeout(REPLY_TIMEOUT + Duration::from_secs(count), self.sender.send_request(request)).await;
         let answer = answer.with_context(about)?.with_context(about)?;
         let status = answer.status();
         if !status.is_success() {
@@ -167,7 +169,7 @@ impl Connection {
 }
 
 async fn text_of(body: Incoming) -> anyhow::Result<String> {
-    let all = timeout(SILENCE_MAX, Limited::new(body, XML_BYTES_MAX).collect()).await;
+    let all = timeout(REPLY_TIMEOUT, Limited::new(body, XML_BYTES_MAX).collect()).await;
     let all = all.context("the gateway is silent")?.map_err(anyhow::Error::from_boxed)?;
     Ok(String::from_utf8(all.to_bytes().into())?)
 }

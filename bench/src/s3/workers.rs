@@ -10,13 +10,13 @@ use futures::TryStreamExt;
 use std::ops::Range;
 
 /// Key prefix of the objects in the listing benchmark.
-const LISTED: &str = "work/listed/";
+const LISTING_PREFIX: &str = "work/listed/";
 /// Number of listed keys in one directory.
 const KEYS_PER_DIRECTORY: u64 = 10_000;
 
 /// The key at a position of the listing.
 fn listed_key(n: u64) -> String {
-    format!("{LISTED}{:05}/{n:09}", n / KEYS_PER_DIRECTORY)
+    format!("{LISTING_PREFIX}{:05}/{n:09}", n / KEYS_PER_DIRECTORY)
 }
 
 /// The interface through which a worker accesses the bucket.
@@ -54,12 +54,13 @@ impl Access {
         match self {
             Access::Gateway(connection) => {
                 let token = from.map(String::from_utf8).transpose()?;
-                let (keys, next) = connection.list(LISTED, token.as_deref()).await?;
+                let (keys, next) = connection.list(LISTING_PREFIX, token.as_deref()).await?;
                 Ok((keys, next.map(String::into_bytes)))
             }
             Access::Library(bucket) => {
                 let after = from.unwrap_or_default();
-                let page = bucket.list_page(LISTED.as_bytes(), &after, false, OBJECT_PAGE_MAX).await?;
+                let page =
+                    bucket.list_page(LISTING_PREFIX.as_bytes(), &after, false, OBJECT_PAGE_MAX).await?;
                 Ok((page.items.into_iter().map(|item| item.key).collect(), page.next))
             }
         }

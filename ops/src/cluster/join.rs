@@ -119,7 +119,7 @@ fn make_master(
     credential: &ClientFile,
     binary: &Path,
 ) -> anyhow::Result<String> {
-    let listen = spec.ports.of_masters(spec.bind, 1)?.remove(0);
+    let listen = spec.ports.master_addresses(spec.bind, 1)?.remove(0);
     layout::make_joined_master(dir, spec, &credential.cluster, id, &listen, binary)?;
     master::credential::save(&credentials::data(dir, &format!("m{id}")), credential)?;
     Ok(listen)

@@ -16,10 +16,10 @@ const MASTER_PORT: u16 = 4600;
 /// without it.
 pub const CLIENT_FILE: &str = "cluster.toml";
 /// The name of `CLIENT_FILE` while the cluster is being created.
-pub(super) const BEGUN: &str = "cluster.toml.tmp";
+pub(super) const UNFINISHED_CLIENT_FILE: &str = "cluster.toml.tmp";
 /// Exists until the new cluster has got its first settings: the owner of the root directory, and the number
 /// of replicas.
-pub(super) const UNSETTLED: &str = "cluster.new";
+pub(super) const SETUP_PENDING_FILE: &str = "cluster.new";
 
 /// Refuses a `Spec` if a server would refuse the resulting configuration.
 pub(super) fn check(spec: &Spec) -> anyhow::Result<()> {
@@ -45,12 +45,12 @@ pub(super) fn make(dir: &Path, spec: &Spec, binary: &Path, net: Option<&Net>) ->
             master_addrs(spec, net)?,
         ),
     };
-    // A resumed start recognises its own configurations by comparing them with `BEGUN`, so remove them before
+    // A resumed start recognises its own configurations by comparing them with `UNFINISHED_CLIENT_FILE`, so remove them before
     // rewriting that file.
     for config in configs {
         std::fs::remove_file(&config).with_context(|| format!("remove {}", config.display()))?;
     }
-    files::replace(&dir.join(BEGUN), &toml::to_string(&client)?)?;
+    files::replace(&dir.join(UNFINISHED_CLIENT_FILE), &toml::to_string(&client)?)?;
     for id in 1..=spec.masters {
         let home = dir.join(format!("m{id}"));
         std::fs::create_dir_all(&home)?;
@@ -63,10 +63,10 @@ pub(super) fn make(dir: &Path, spec: &Spec, binary: &Path, net: Option<&Net>) ->
     }
     if spec.security == Security::Closed {
         let administrator = credentials::make(dir, spec, &client)?;
-        files::write_private(&dir.join(BEGUN), &toml::to_string(&administrator)?)?;
+        files::write_private(&dir.join(UNFINISHED_CLIENT_FILE), &toml::to_string(&administrator)?)?;
     }
-    std::fs::write(dir.join(UNSETTLED), "")?;
-    std::fs::rename(dir.join(BEGUN), dir.join(CLIENT_FILE))?;
+    std::fs::write(dir.join(SETUP_PENDING_FILE), "")?;
+    std::fs::rename(dir.join(UNFINISHED_CLIENT_FILE), dir.join(CLIENT_FILE))?;
     Ok(())
 }
 
@@ -86,14 +86,14 @@ pub fn names(dir: &Path) -> anyhow::Result<Vec<String>> {
 pub(super) fn directories(dir: &Path) -> anyhow::Result<Vec<String>> {
     let mut found = vec![];
     for entry in std::fs::read_dir(dir).with_context(|| format!("list {}", dir.display()))? {
-        found.extend(entry?.file_name().to_str().and_then(place_of));
+        found.extend(entry?.file_name().to_str().and_then(parse_server_name));
     }
     found.sort_unstable();
     Ok(found.into_iter().map(|(is_chunkserver, n)| name_of(is_chunkserver, n)).collect())
 }
 
 /// Parses the name of a server: whether it is a chunkserver, and its number.
-fn place_of(name: &str) -> Option<(bool, u32)> {
+fn parse_server_name(name: &str) -> Option<(bool, u32)> {
     let is_chunkserver = name.starts_with("cs");
     let n = name.trim_start_matches(char::is_alphabetic).parse().ok()?;
     (name_of(is_chunkserver, n) == name).then_some((is_chunkserver, n))
@@ -106,7 +106,7 @@ fn name_of(is_chunkserver: bool, n: u32) -> String {
 /// Whether a directory contains no cluster, or one that has not got its first settings because its first
 /// start was interrupted.
 pub fn is_new(dir: &Path) -> bool {
-    dir.join(UNSETTLED).exists() || !dir.join(CLIENT_FILE).exists()
+    dir.join(SETUP_PENDING_FILE).exists() || !dir.join(CLIENT_FILE).exists()
 }
 
 /// Creates the data directory of a new master. `home` contains its configuration.
@@ -140,7 +140,7 @@ fn masters_line(masters: &[String]) -> String {
 }
 
 /// The line of a chunkserver's configuration with the number of stores on its disk.
-pub(super) fn shared_by(chunkservers: u32) -> String {
+pub(super) fn stores_on_disk_line(chunkservers: u32) -> String {
     format!("stores_on_disk = {chunkservers}\n")
 }
 
@@ -152,7 +152,7 @@ pub(super) fn make_chunkserver(
     net: Option<&Net>,
 ) -> anyhow::Result<()> {
     let home = dir.join(format!("cs{n}"));
-    let port = spec.ports.of_chunkserver(spec.bind, &ports::of_existing(dir))?;
+    let port = spec.ports.chunkserver_port(spec.bind, &ports::used_chunkserver_ports(dir))?;
     std::fs::create_dir_all(home.join("data"))?;
     let http = http_line(dir, spec, &format!("cs{n}"), net)?;
     files::create_new(&home.join("config.toml"), &(http + &chunkserver_config(spec, n, port, masters, net)))
@@ -186,14 +186,14 @@ pub(super) fn make_joined_chunkserver(
 ) -> anyhow::Result<()> {
     let home = dir.join(format!("cs{n}"));
     std::fs::create_dir_all(home.join("data")).with_context(|| format!("make {}", home.display()))?;
-    let port = spec.ports.of_chunkserver(spec.bind, &[])?;
+    let port = spec.ports.chunkserver_port(spec.bind, &[])?;
     let http = http_line(dir, spec, &format!("cs{n}"), None)?;
     files::replace(&home.join("config.toml"), &(http + &chunkserver_config(spec, n, port, masters, None)))
 }
 
 /// The line of a new server's configuration with the address of its metrics.
 fn http_line(dir: &Path, spec: &Spec, name: &str, net: Option<&Net>) -> anyhow::Result<String> {
-    Ok(format!("http = \"{}\"\n", spec.ports.of_http(spec.bind, dir, name, net)?))
+    Ok(format!("http = \"{}\"\n", spec.ports.metrics_address(spec.bind, dir, name, net)?))
 }
 
 fn master_config(spec: &Spec, client: &ClientFile, id: u32) -> String {
@@ -217,7 +217,7 @@ fn chunkserver_config(spec: &Spec, n: u32, port: u16, masters: &[String], net: O
     format!(
         "{}\ndata = [\"data\"]\n{}rack = \"{rack}\"\nbind = \"{}\"\n{port}{}",
         masters_line(masters),
-        shared_by(spec.chunkservers.max(1)),
+        stores_on_disk_line(spec.chunkservers.max(1)),
         net.map_or(spec.bind, |net| net.addr(&format!("cs{n}"))),
         spec.chunkserver_extra
     )
@@ -228,7 +228,7 @@ fn master_addrs(spec: &Spec, net: Option<&Net>) -> anyhow::Result<Vec<String>> {
         let addr = |n| SocketAddr::new(net.addr(&format!("m{n}")), MASTER_PORT).to_string();
         return Ok((1..=spec.masters).map(addr).collect());
     }
-    spec.ports.of_masters(spec.bind, spec.masters)
+    spec.ports.master_addresses(spec.bind, spec.masters)
 }
 
 #[cfg(test)]

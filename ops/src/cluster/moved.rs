@@ -7,46 +7,50 @@ use anyhow::Context;
 use std::path::{Path, PathBuf};
 
 /// A server with data in its own directory, whose configuration names `OTHER/NAME/data` instead.
-struct Elsewhere<'a> {
+struct ForeignDataPath<'a> {
     name: &'a str,
     other: PathBuf,
 }
 
 /// Corrects configurations that name the former directory of this cluster. Returns messages for the user.
 /// Paths of data that the user has moved to another disk stay as they are.
-pub(super) fn adopt(dir: &Path, names: &[String]) -> anyhow::Result<Vec<String>> {
+pub(super) fn fix_data_paths(dir: &Path, names: &[String]) -> anyhow::Result<Vec<String>> {
     let mut elsewhere = vec![];
     for name in names {
         let own = dir.join(name).join("data");
         if own.join("identity").exists() || own.join("meta.toml").exists() {
             let text = read(dir, name)?;
-            let others =
-                text.lines().filter_map(|line| Some(data_in(line)?.1)).filter_map(|data| other(&data, name));
+            let others = text
+                .lines()
+                .filter_map(|line| Some(parse_data_line(line)?.1))
+                .filter_map(|data| cluster_directory_of(&data, name));
             let others = others.filter(|other| other != dir);
-            elsewhere.extend(others.map(|other| Elsewhere { name, other }));
+            elsewhere.extend(others.map(|other| ForeignDataPath { name, other }));
         }
     }
-    let mut told = vec![];
-    for Elsewhere { name, other } in elsewhere.iter().filter(|e| is_former(&e.other, &elsewhere)) {
-        let line = |line: &str| match data_in(line) {
+    let mut notices = vec![];
+    for ForeignDataPath { name, other } in
+        elsewhere.iter().filter(|e| is_former_directory(&e.other, &elsewhere))
+    {
+        let line = |line: &str| match parse_data_line(line) {
             Some((new, data)) if data == other.join(name).join("data") => format!("{new}\n"),
             _ => format!("{line}\n"),
         };
         let text: String = read(dir, name)?.lines().map(line).collect();
         replace(&dir.join(name).join("config.toml"), &text)?;
-        told.push(format!(
+        notices.push(format!(
             "{name} uses {}, not {} as its configuration said: this cluster was moved or copied from there",
             dir.join(name).join("data").display(),
             other.join(name).join("data").display()
         ));
     }
-    Ok(told)
+    Ok(notices)
 }
 
-/// Whether this cluster was moved or copied from `other`. A missing `other` could also be an unmounted data
+/// Whether this cluster was moved or copied from `cluster_directory_of`. A missing `cluster_directory_of` could also be an unmounted data
 /// disk. Earlier builds wrote the cluster's directory into every configuration, so in that case both a master
 /// and a chunkserver must refer to it.
-fn is_former(other: &Path, elsewhere: &[Elsewhere]) -> bool {
+fn is_former_directory(other: &Path, elsewhere: &[ForeignDataPath]) -> bool {
     let is_named_by = |start| elsewhere.iter().any(|e| e.other == other && e.name.starts_with(start));
     other.join(CLIENT_FILE).exists() || !other.exists() && is_named_by("m") && is_named_by("cs")
 }
@@ -58,7 +62,7 @@ fn read(dir: &Path, name: &str) -> anyhow::Result<String> {
 
 /// Parses a configuration line that sets the data directory. Returns a replacement line with the relative
 /// default, and the configured path.
-fn data_in(line: &str) -> Option<(&'static str, PathBuf)> {
+fn parse_data_line(line: &str) -> Option<(&'static str, PathBuf)> {
     let (new, quoted) = match line.split_once(" = ")? {
         ("dir", value) => ("dir = \"data\"", value),
         ("data", value) => ("data = [\"data\"]", value.trim_matches(['[', ']'])),
@@ -68,7 +72,7 @@ fn data_in(line: &str) -> Option<(&'static str, PathBuf)> {
 }
 
 /// The directory `OTHER`, if the path is `OTHER/NAME/data`.
-fn other(data: &Path, name: &str) -> Option<PathBuf> {
+fn cluster_directory_of(data: &Path, name: &str) -> Option<PathBuf> {
     let is_like_own = data.is_absolute() && data.ends_with(Path::new(name).join("data"));
     is_like_own.then(|| data.ancestors().nth(2).map(Path::to_owned))?
 }
@@ -90,13 +94,16 @@ mod tests {
             std::fs::write(config(name), text).unwrap();
         }
         let names = ["m1".to_owned(), "cs1".to_owned()];
-        let told = adopt(dir, &names).unwrap();
+        let notices = fix_data_paths(dir, &names).unwrap();
         let own = ["id = 1\ndir = \"data\"\n", "data = [\"data\"]\nrack = \"r1\"\n"];
         let is_own = |(name, own): &(&String, &str)| std::fs::read_to_string(config(name)).unwrap() == *own;
         let corrected: Vec<String> =
             names.iter().zip(own).filter(is_own).map(|(name, _)| name.clone()).collect();
-        assert_eq!(told.len(), corrected.len(), "{told:?}");
-        assert!(told.iter().zip(&corrected).all(|(line, name)| line.starts_with(name.as_str())), "{told:?}");
+        assert_eq!(notices.len(), corrected.len(), "{notices:?}");
+        assert!(
+            notices.iter().zip(&corrected).all(|(line, name)| line.starts_with(name.as_str())),
+            "{notices:?}"
+        );
         corrected
     }
 

@@ -19,7 +19,7 @@ const CHUNKSERVERS: Range<u16> = 7100..7200;
 const HTTP: Range<u16> = 7200..7300;
 
 /// The lowest port that [`Ports::Any`] chooses.
-const ANY_FROM: u16 = 10000;
+const RANDOM_PORT_MIN: u16 = 10000;
 /// The ports that [`Ports::Any`] has tried in this process. Such a port is free until its server starts, and
 /// while that restarts, but no other server may get it.
 static TRIED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
@@ -42,38 +42,38 @@ impl Ports {
     /// The text names the port that is in use.
     pub fn check(self, bind: IpAddr) -> anyhow::Result<()> {
         if self == Ports::Fixed {
-            self.of_masters(bind, 1)?;
-            self.of_chunkserver(bind, &[])?;
+            self.master_addresses(bind, 1)?;
+            self.chunkserver_port(bind, &[])?;
         }
         Ok(())
     }
 
     /// An address with a port as [`Ports::Any`] chooses it.
     pub fn any_free(bind: IpAddr) -> anyhow::Result<SocketAddr> {
-        Ok(Ports::Any.free(bind, ANY_FROM..u16::MAX, &[])?.local_addr()?)
+        Ok(Ports::Any.bind_free(bind, RANDOM_PORT_MIN..u16::MAX, &[])?.local_addr()?)
     }
 
     /// Addresses for new masters.
-    pub(super) fn of_masters(self, bind: IpAddr, masters: u32) -> anyhow::Result<Vec<String>> {
+    pub(super) fn master_addresses(self, bind: IpAddr, masters: u32) -> anyhow::Result<Vec<String>> {
         // All ports are bound at the same time, so that none is used twice.
         let mut held = vec![];
         for _ in 0..masters {
-            held.push(self.free(bind, MASTERS, &[])?);
+            held.push(self.bind_free(bind, MASTERS, &[])?);
         }
         held.iter().map(|port| Ok(port.local_addr()?.to_string())).collect()
     }
 
     /// The port of a new chunkserver, or 0 to let the system choose. `used` lists the ports of existing
     /// chunkservers, which may be stopped.
-    pub(super) fn of_chunkserver(self, bind: IpAddr, used: &[u16]) -> anyhow::Result<u16> {
+    pub(super) fn chunkserver_port(self, bind: IpAddr, used: &[u16]) -> anyhow::Result<u16> {
         match self {
             Ports::Any => Ok(0),
-            _ => Ok(self.free(bind, CHUNKSERVERS, used)?.local_addr()?.port()),
+            _ => Ok(self.bind_free(bind, CHUNKSERVERS, used)?.local_addr()?.port()),
         }
     }
 
     /// The address for a new server's metrics. Avoids the ports of the other servers in `dir`.
-    pub(super) fn of_http(
+    pub(super) fn metrics_address(
         self,
         bind: IpAddr,
         dir: &Path,
@@ -83,16 +83,16 @@ impl Ports {
         if let Some(net) = net {
             return Ok(SocketAddr::new(net.addr(name), HTTP.start));
         }
-        let used = http_of_existing(dir);
+        let used = used_metrics_ports(dir);
         // Every server on a host needs its own metrics port, even with `Ports::Fixed`.
         let ports = if self == Ports::Fixed { Ports::Next } else { self };
-        Ok(ports.free(bind, HTTP, &used)?.local_addr()?)
+        Ok(ports.bind_free(bind, HTTP, &used)?.local_addr()?)
     }
 
     /// Binds a free port.
-    fn free(self, bind: IpAddr, ports: Range<u16>, used: &[u16]) -> anyhow::Result<TcpListener> {
+    fn bind_free(self, bind: IpAddr, ports: Range<u16>, used: &[u16]) -> anyhow::Result<TcpListener> {
         let candidates: Vec<u16> = match self {
-            Ports::Any => any(),
+            Ports::Any => random_ports(),
             Ports::Fixed => vec![ports.start],
             Ports::Next => ports.clone().collect(),
         };
@@ -117,23 +117,23 @@ impl Ports {
 }
 
 /// Random ports below the system's ephemeral range.
-fn any() -> Vec<u16> {
+fn random_ports() -> Vec<u16> {
     let range = std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap_or_default();
     let first = range.split_whitespace().next().and_then(|first| first.parse().ok());
     // If the ephemeral range covers nearly all ports, it cannot be avoided.
-    let end = first.filter(|end| *end > 2 * ANY_FROM).unwrap_or(u16::MAX);
-    (0..1000).map(|_| rand::random_range(ANY_FROM..end)).collect()
+    let end = first.filter(|end| *end > 2 * RANDOM_PORT_MIN).unwrap_or(u16::MAX);
+    (0..1000).map(|_| rand::random_range(RANDOM_PORT_MIN..end)).collect()
 }
 
 /// The ports in the configurations of the chunkservers in a directory.
-pub(super) fn of_existing(dir: &Path) -> Vec<u16> {
+pub(super) fn used_chunkserver_ports(dir: &Path) -> Vec<u16> {
     let names = names(dir).unwrap_or_default().into_iter().filter(|name| name.starts_with("cs"));
     let configs = names.map(|name| chunkserver::config::Config::read(&dir.join(name).join("config.toml")));
     configs.flatten().map(|config| config.port).collect()
 }
 
 /// The ports of the metrics of all servers in a directory.
-fn http_of_existing(dir: &Path) -> Vec<u16> {
+fn used_metrics_ports(dir: &Path) -> Vec<u16> {
     let port = |name: String| {
         let config = std::fs::read_to_string(dir.join(name).join("config.toml")).ok()?;
         let config: toml::Table = config.parse().ok()?;
@@ -160,13 +160,13 @@ mod tests {
     fn each_server_has_another_port_for_its_metrics() {
         let (bind, dir) = (own(), tempfile::tempdir().unwrap());
         for (name, port) in [("m1", 7200), ("cs1", 7201), ("cs2", 7202)] {
-            let addr = Ports::Fixed.of_http(bind, dir.path(), name, None).unwrap();
+            let addr = Ports::Fixed.metrics_address(bind, dir.path(), name, None).unwrap();
             assert_eq!(addr, SocketAddr::new(bind, port));
             std::fs::create_dir(dir.path().join(name)).unwrap();
             std::fs::write(dir.path().join(name).join("config.toml"), format!("http = \"{addr}\"\n"))
                 .unwrap();
         }
-        let any = Ports::Any.of_http(bind, dir.path(), "cs3", None).unwrap();
+        let any = Ports::Any.metrics_address(bind, dir.path(), "cs3", None).unwrap();
         assert!(any.port() != 0 && !(7200..7203).contains(&any.port()));
     }
 
@@ -180,14 +180,14 @@ mod tests {
     #[test]
     fn a_server_that_restarts_finds_its_port_free() {
         let (bind, mut given) = (own(), vec![]);
-        let chosen = Ports::Any.of_masters(bind, 3).unwrap();
+        let chosen = Ports::Any.master_addresses(bind, 3).unwrap();
         for _ in 0..1000 {
             given.push(TcpListener::bind((bind, 0)).unwrap());
         }
         for addr in chosen {
             let port = addr.parse::<SocketAddr>().unwrap().port();
             assert!(
-                port >= ANY_FROM && given.iter().all(|one| one.local_addr().unwrap().port() > port),
+                port >= RANDOM_PORT_MIN && given.iter().all(|one| one.local_addr().unwrap().port() > port),
                 "{addr}"
             );
         }
@@ -196,16 +196,16 @@ mod tests {
     #[test]
     fn known_ports_are_used_and_one_that_is_taken_is_named() {
         let bind = own();
-        assert_eq!(Ports::Fixed.of_masters(bind, 1).unwrap(), [format!("{bind}:7000")]);
-        assert_eq!(Ports::Fixed.of_chunkserver(bind, &[]).unwrap(), 7100);
+        assert_eq!(Ports::Fixed.master_addresses(bind, 1).unwrap(), [format!("{bind}:7000")]);
+        assert_eq!(Ports::Fixed.chunkserver_port(bind, &[]).unwrap(), 7100);
         Ports::Fixed.check(bind).unwrap();
         let _other = TcpListener::bind((bind, 7100)).unwrap();
         let said = Ports::Fixed.check(bind).unwrap_err().to_string();
         assert!(said.contains(&format!("{bind}:7100")) && said.contains("--bind"), "{said}");
-        assert_eq!(Ports::Next.of_chunkserver(bind, &[7101]).unwrap(), 7102);
+        assert_eq!(Ports::Next.chunkserver_port(bind, &[7101]).unwrap(), 7102);
         let two = [7000, 7001].map(|port| format!("{bind}:{port}"));
-        assert_eq!(Ports::Next.of_masters(bind, 2).unwrap(), two);
-        let foreign = Ports::Next.of_masters([192, 0, 2, 1].into(), 1).unwrap_err().to_string();
+        assert_eq!(Ports::Next.master_addresses(bind, 2).unwrap(), two);
+        let foreign = Ports::Next.master_addresses([192, 0, 2, 1].into(), 1).unwrap_err().to_string();
         assert!(foreign.contains("address of this machine"), "{foreign}");
     }
 }

@@ -1,7 +1,7 @@
 //! Checks the directory in which a cluster is to be created. Files of an interrupted first start are
 //! completed. Files of other programs are never changed.
 
-use super::layout::{BEGUN, CLIENT_FILE, UNSETTLED, directories};
+use super::layout::{CLIENT_FILE, SETUP_PENDING_FILE, UNFINISHED_CLIENT_FILE, directories};
 use super::{ClientFile, LOCK, join, running_pid};
 use anyhow::{Context, bail, ensure};
 use master::credential;
@@ -9,7 +9,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 /// Files that are always empty.
-const EMPTY: [&str; 3] = [UNSETTLED, "up.ready", "up.starting"];
+const EMPTY: [&str; 3] = [SETUP_PENDING_FILE, "up.ready", "up.starting"];
 
 /// The files left by an interrupted first start. No server has run yet.
 #[derive(Debug, Default)]
@@ -64,15 +64,18 @@ pub(super) fn find(dir: &Path) -> anyhow::Result<Unfinished> {
     }
     for name in EMPTY {
         let path = dir.join(name);
-        ensure!(read(&path)?.is_none_or(|text| text.is_empty()), in_the_way(&path));
+        ensure!(read(&path)?.is_none_or(|text| text.is_empty()), foreign_file_message(&path));
     }
     let lock = dir.join(LOCK);
-    ensure!(read(&lock)?.is_none_or(|pid| pid.trim().bytes().all(|b| b.is_ascii_digit())), in_the_way(&lock));
-    let begun = dir.join(BEGUN);
+    ensure!(
+        read(&lock)?.is_none_or(|pid| pid.trim().bytes().all(|b| b.is_ascii_digit())),
+        foreign_file_message(&lock)
+    );
+    let begun = dir.join(UNFINISHED_CLIENT_FILE);
     let client: Option<ClientFile> = match read(&begun)? {
         Some(text) if !text.is_empty() => {
             let read = ClientFile::parse(&text).map_err(anyhow::Error::msg);
-            Some(read.with_context(|| in_the_way(&begun))?)
+            Some(read.with_context(|| foreign_file_message(&begun))?)
         }
         _ => None,
     };
@@ -86,7 +89,7 @@ pub(super) fn find(dir: &Path) -> anyhow::Result<Unfinished> {
         };
         let is_config = config.symlink_metadata().is_ok();
         if is_config && !client.as_ref().is_some_and(is_begun) {
-            bail!(of_others(dir, &config, client.is_some()));
+            bail!(foreign_server_message(dir, &config, client.is_some()));
         }
         // The data directory of a master is created before it runs. A chunkserver creates its own when it
         // starts.
@@ -95,7 +98,7 @@ pub(super) fn find(dir: &Path) -> anyhow::Result<Unfinished> {
         let identity = read(&data.join("identity"))?;
         let is_unused = identity.is_none_or(|owner| client.as_ref().is_some_and(|client| of(client, &owner)));
         if !is_unused || data.join("meta.toml").exists() {
-            bail!(of_others(dir, &data, client.is_some()));
+            bail!(foreign_server_message(dir, &data, client.is_some()));
         }
         configs.extend(is_config.then_some(config));
     }
@@ -108,11 +111,11 @@ fn read(path: &Path) -> anyhow::Result<Option<String>> {
     match std::fs::read(path) {
         Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
         Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
-        Err(e) => Err(e).with_context(|| in_the_way(path)),
+        Err(e) => Err(e).with_context(|| foreign_file_message(path)),
     }
 }
 
-fn in_the_way(path: &Path) -> String {
+fn foreign_file_message(path: &Path) -> String {
     format!(
         "{} is of another program, and a cluster has a file of this name: name another directory with --dir",
         path.display()
@@ -122,7 +125,7 @@ fn in_the_way(path: &Path) -> String {
 /// The error for a file of a server that no start has created here. If there are masters, but no trace of an
 /// unfinished start, then an existing cluster has lost its `cluster.toml`, and the message says how to
 /// restore it.
-fn of_others(dir: &Path, found: &Path, is_begun: bool) -> String {
+fn foreign_server_message(dir: &Path, found: &Path, is_begun: bool) -> String {
     let masters = directories(dir).unwrap_or_default().into_iter().filter(|name| name.starts_with('m'));
     let configs = masters.map(|name| master::config::Config::read(&dir.join(name).join("config.toml")));
     let configs: Vec<_> = configs.filter_map(Result::ok).collect();
@@ -178,7 +181,7 @@ mod tests {
     #[test]
     fn an_interrupted_start_is_completed() {
         let begun = [
-            (BEGUN, CLIENT),
+            (UNFINISHED_CLIENT_FILE, CLIENT),
             ("up.lock", "17\n"),
             ("m1/config.toml", MASTER),
             ("m1/data/identity", IDENTITY),
@@ -187,7 +190,7 @@ mod tests {
             ("m2/notes", "of others, and not in the way"),
         ];
         assert_eq!(with(&begun).unwrap(), 2);
-        assert_eq!(with(&[(BEGUN, "")]).unwrap(), 0);
+        assert_eq!(with(&[(UNFINISHED_CLIENT_FILE, "")]).unwrap(), 0);
         assert_eq!(with(&[]).unwrap(), 0);
     }
 
@@ -197,14 +200,21 @@ mod tests {
         for (files, named) in [
             (vec![("m1/config.toml", MASTER)], "m1/config.toml"),
             (vec![("cs3/config.toml", CHUNKSERVER)], "cs3/config.toml"),
-            (vec![(BEGUN, &other), ("m1/config.toml", MASTER)], "m1/config.toml"),
-            (vec![(BEGUN, &other), ("cs1/config.toml", CHUNKSERVER)], "cs1/config.toml"),
-            (vec![(BEGUN, &other), ("m2/data/identity", IDENTITY)], "m2/data"),
-            (vec![(BEGUN, CLIENT), ("cs1/config.toml", CHUNKSERVER), ("cs1/data/meta.toml", "")], "cs1/data"),
+            (vec![(UNFINISHED_CLIENT_FILE, &other), ("m1/config.toml", MASTER)], "m1/config.toml"),
+            (vec![(UNFINISHED_CLIENT_FILE, &other), ("cs1/config.toml", CHUNKSERVER)], "cs1/config.toml"),
+            (vec![(UNFINISHED_CLIENT_FILE, &other), ("m2/data/identity", IDENTITY)], "m2/data"),
+            (
+                vec![
+                    (UNFINISHED_CLIENT_FILE, CLIENT),
+                    ("cs1/config.toml", CHUNKSERVER),
+                    ("cs1/data/meta.toml", ""),
+                ],
+                "cs1/data",
+            ),
             (vec![("m1/config.toml", "[package]")], "m1/config.toml"),
-            (vec![(BEGUN, "a draft")], BEGUN),
+            (vec![(UNFINISHED_CLIENT_FILE, "a draft")], UNFINISHED_CLIENT_FILE),
             (vec![("up.lock", "a note")], "up.lock"),
-            (vec![(UNSETTLED, "a note")], UNSETTLED),
+            (vec![(SETUP_PENDING_FILE, "a note")], SETUP_PENDING_FILE),
         ] {
             let said = format!("{:#}", with(&files).unwrap_err());
             assert!(said.contains(named) && said.contains("--dir"), "{files:?}: {said}");

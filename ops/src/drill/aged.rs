@@ -5,7 +5,7 @@
 
 use super::load::noise;
 use super::outcome::Outcome;
-use super::{Setup, kill_and_report, leader, number};
+use super::{Setup, env_number, kill_and_report, leader};
 use crate::cluster::{Cluster, Spec};
 use crate::timeline::Operation;
 use anyhow::{Context, bail, ensure};
@@ -24,24 +24,26 @@ const CAPACITIES: [u64; 4] = [256 * MIB, 288 * MIB, 320 * MIB, 768 * MIB];
 /// The lengths of files, in bytes. Their deletion leaves holes that only compaction makes usable.
 const LENGTHS: std::ops::Range<usize> = 100_000..900_000;
 /// Time limit for each phase.
-const WITHIN: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 /// The cluster is stable if no chunk moves for this long, which is longer than the planner remembers its
 /// moves.
-const REST: Duration = Duration::from_secs(8);
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const QUIET_PERIOD: Duration = Duration::from_secs(8);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The acknowledged content of each file.
 type Files = BTreeMap<String, Vec<u8>>;
 
 pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Result<()> {
     for round in 0..setup.repeats {
-        let seed = number("SEED", rand::random)?;
-        one(setup, round, seed, outcome).await.with_context(|| format!("round {round}, SEED={seed}"))?;
+        let seed = env_number("SEED", rand::random)?;
+        run_round(setup, round, seed, outcome)
+            .await
+            .with_context(|| format!("round {round}, SEED={seed}"))?;
     }
     Ok(())
 }
 
-async fn one(setup: Setup<'_>, round: u32, seed: u64, outcome: &mut Outcome) -> anyhow::Result<()> {
+async fn run_round(setup: Setup<'_>, round: u32, seed: u64, outcome: &mut Outcome) -> anyhow::Result<()> {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut cluster = Cluster::open(&setup.home.join(round.to_string()), &spec(CAPACITIES[3]), setup.binary)?;
     for (name, capacity) in cluster.chunkservers()?.iter().zip(CAPACITIES) {
@@ -61,15 +63,15 @@ async fn one(setup: Setup<'_>, round: u32, seed: u64, outcome: &mut Outcome) -> 
     wait("the deleted files keep their space", is_emptied).await?;
 
     let (mut life, is_over) =
-        (Life { cluster, client: &client, rng: StdRng::seed_from_u64(!seed) }, Cell::new(false));
+        (AgingCluster { cluster, client: &client, rng: StdRng::seed_from_u64(!seed) }, Cell::new(false));
     let events = async {
-        life.grow_old(&full).await?;
+        life.run_phases(&full).await?;
         is_over.set(true);
         anyhow::Ok(())
     };
     let ((), (writes, longest)) =
         tokio::try_join!(events, overwrite(&client, &mut files, &mut rng, &is_over))?;
-    come_to_rest(&client, &files).await?;
+    wait_until_stable(&client, &files).await?;
     for (path, data) in &files {
         let found = client.open(path.as_bytes()).await?.read_at(0, MIB).await?;
         ensure!(found == *data, "{path} is corrupt");
@@ -89,8 +91,8 @@ fn spec(capacity: u64) -> Spec {
 async fn wait(what: &str, is_done: impl AsyncFn() -> anyhow::Result<bool>) -> anyhow::Result<()> {
     let began = Instant::now();
     while !is_done().await? {
-        ensure!(began.elapsed() < WITHIN, "{what}");
-        tokio::time::sleep(LOOK_EVERY).await;
+        ensure!(began.elapsed() < TIMEOUT, "{what}");
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
@@ -138,21 +140,21 @@ async fn overwrite(
         content[at..at + data.len()].copy_from_slice(&data);
         let found = client.open(path.as_bytes()).await?.read_at(0, MIB).await?;
         ensure!(found == *content, "{path} is corrupt after a write");
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok((writes, longest))
 }
 
 /// Applies the drill's faults and hardware changes to the cluster.
-struct Life<'a> {
+struct AgingCluster<'a> {
     cluster: Cluster,
     client: &'a Client,
     rng: StdRng,
 }
 
-impl Life<'_> {
+impl AgingCluster<'_> {
     /// Runs all phases. `full` is the state of the smallest store when it was full.
-    async fn grow_old(&mut self, full: &StoreInfo) -> anyhow::Result<()> {
+    async fn run_phases(&mut self, full: &StoreInfo) -> anyhow::Result<()> {
         let client = self.client;
         // Holes do not count as capacity until compaction merges them, which begins within two seconds.
         tokio::time::sleep(Duration::from_millis(self.rng.random_range(500..2500))).await;
@@ -222,11 +224,11 @@ async fn configs(client: &Client, files: &Files) -> anyhow::Result<Vec<ChunkConf
 }
 
 /// Waits until no chunk changes any more. Then each must have its replicas on three servers, and the health report must be clean.
-async fn come_to_rest(client: &Client, files: &Files) -> anyhow::Result<()> {
+async fn wait_until_stable(client: &Client, files: &Files) -> anyhow::Result<()> {
     let rests = async || {
         super::wait_until_repaired(client).await?;
         let before = configs(client, files).await?;
-        tokio::time::sleep(REST).await;
+        tokio::time::sleep(QUIET_PERIOD).await;
         Ok(before == configs(client, files).await?)
     };
     wait("chunks go on moving", rests).await?;

@@ -11,19 +11,19 @@ use std::time::{Duration, Instant};
 
 /// The chunkserver that is killed. It stays down long enough to be removed from its chunks.
 const VICTIM: &str = "cs2";
-const AWAY: Duration = Duration::from_secs(60);
+const DOWNTIME: Duration = Duration::from_secs(60);
 /// Number of files before the fault, and number of writes to each.
 const FILES: u64 = 8;
 const BLOCKS: u64 = 128;
 /// One in this many writes is overwritten while the chunkserver is down.
-const EVERY: u64 = 8;
+const OVERWRITE_STRIDE: u64 = 8;
 /// Allowed surplus of the copy, in percent: it copies whole fragments even if less was overwritten, and also
 /// what is written during the copy.
 const SLACK_PERCENT: u64 = 20;
 /// Allowed surplus for each chunk in bytes: the writes in flight when the chunkserver was killed. It does not
 /// know that they are committed. After five quiet seconds, a checkpoint has recorded the commit, and the
 /// surplus is zero.
-const UNDER_WAY_BYTES: u64 = 8 * 1024 * 1024;
+const IN_FLIGHT_BYTES: u64 = 8 * 1024 * 1024;
 
 fn path(n: u64) -> Vec<u8> {
     format!("/away-{n}").into_bytes()
@@ -43,12 +43,12 @@ fn copied(cluster: &Cluster, since: usize) -> anyhow::Result<u64> {
 pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Result<()> {
     let (mut cluster, _) = setup.start(setup.home, &Spec::small(3, 3)).await?;
     for round in 0..setup.repeats as u64 {
-        one(&mut cluster, round, outcome).await.with_context(|| format!("round {round}"))?;
+        run_round(&mut cluster, round, outcome).await.with_context(|| format!("round {round}"))?;
     }
     cluster.stop_all()
 }
 
-async fn one(cluster: &mut Cluster, round: u64, outcome: &mut Outcome) -> anyhow::Result<()> {
+async fn run_round(cluster: &mut Cluster, round: u64, outcome: &mut Outcome) -> anyhow::Result<()> {
     let client = cluster.wait_until_healthy().await?;
     // Each round uses new names, because files of earlier rounds were overwritten.
     let (first, last) = (round * (FILES + 1), round * (FILES + 1) + FILES);
@@ -61,13 +61,13 @@ async fn one(cluster: &mut Cluster, round: u64, outcome: &mut Outcome) -> anyhow
     let mut missed = put_blocks(&client, &path(last), last, BLOCKS).await?;
     let other = |i: u64| block(1_000_000 + i);
     for n in first..last {
-        for i in (0..BLOCKS).step_by(EVERY as usize) {
+        for i in (0..BLOCKS).step_by(OVERWRITE_STRIDE as usize) {
             let data = other(n * BLOCKS + i);
             client.write_at(&path(n), i * data.len() as u64, &data).await?;
             missed += data.len() as u64;
         }
     }
-    tokio::time::sleep(AWAY.saturating_sub(gone.elapsed())).await;
+    tokio::time::sleep(DOWNTIME.saturating_sub(gone.elapsed())).await;
     let log = std::fs::metadata(cluster.dir().join(VICTIM).join("log.txt"))?.len() as usize;
     let back = Instant::now();
     cluster.start(VICTIM)?;
@@ -86,11 +86,11 @@ async fn one(cluster: &mut Cluster, round: u64, outcome: &mut Outcome) -> anyhow
         "held {} MiB, missed {} MiB in {} s, was given {} MiB ({bytes} bytes)",
         held >> 20,
         missed >> 20,
-        AWAY.as_secs(),
+        DOWNTIME.as_secs(),
         bytes >> 20
     ));
     let chunks = held.div_ceil(common::limits::CHUNK_BYTES_MAX);
-    if bytes > missed * (100 + SLACK_PERCENT) / 100 + chunks * UNDER_WAY_BYTES {
+    if bytes > missed * (100 + SLACK_PERCENT) / 100 + chunks * IN_FLIGHT_BYTES {
         bail!("it was given {bytes} bytes, and had missed {missed} of {held}");
     }
     // Read everything from this chunkserver while the others are down.
@@ -99,7 +99,7 @@ async fn one(cluster: &mut Cluster, round: u64, outcome: &mut Outcome) -> anyhow
         for n in first..=last {
             let file = client.open(&path(n)).await?;
             for i in 0..BLOCKS {
-                let over = n < last && i.is_multiple_of(EVERY);
+                let over = n < last && i.is_multiple_of(OVERWRITE_STRIDE);
                 let wanted = if over { other(n * BLOCKS + i) } else { block(n * BLOCKS + i) };
                 if file.read_at(i * wanted.len() as u64, wanted.len() as u64).await? != wanted {
                     bail!("file {n} is corrupt in block {i}");

@@ -24,7 +24,7 @@ const WAVES: u64 = 8;
 /// Number of clients that append. Two more clients write files: a new one, and one that replaces an old one.
 const APPENDERS: u64 = 4;
 /// Time until a client is killed, in milliseconds.
-const LIVES_MS: std::ops::Range<u64> = 100..1500;
+const LIFETIME_MS: std::ops::Range<u64> = 100..1500;
 /// Number of records that a client tries to append, which is more than it has time for, and their size in
 /// bytes.
 const RECORDS: u64 = 20_000;
@@ -64,15 +64,15 @@ pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Resu
         let log = format!("/clients/log-{round}");
         let stop = Arc::new(AtomicBool::new(false));
         let one = tokio::spawn(bystander(config.clone(), log.clone(), stop.clone()));
-        let mut told = BTreeMap::new();
+        let mut acked = BTreeMap::new();
         for _ in 0..WAVES {
-            clients.wave(&client, &log, &mut told, outcome).await?;
+            clients.wave(&client, &log, &mut acked, outcome).await?;
         }
         stop.store(true, Ordering::Relaxed);
         let (longest, offsets) = one.await??;
         outcome.add_wait_after_fault("appends", longest);
-        told.insert(BYSTANDER, offsets);
-        verify(&client, &log, told, outcome).await?;
+        acked.insert(BYSTANDER, offsets);
+        verify(&client, &log, acked, outcome).await?;
     }
     cluster.stop_all()
 }
@@ -116,12 +116,12 @@ impl Clients<'_> {
         &mut self,
         client: &Client,
         log: &str,
-        told: &mut BTreeMap<u64, Vec<u64>>,
+        acked: &mut BTreeMap<u64, Vec<u64>>,
         outcome: &mut Outcome,
     ) -> anyhow::Result<()> {
         let mut lives = vec![];
         let mut begin = |process| {
-            lives.push((Duration::from_millis(rand::rng().random_range(LIVES_MS)), process));
+            lives.push((Duration::from_millis(rand::rng().random_range(LIFETIME_MS)), process));
         };
         let first = self.started + 1;
         for me in first..first + APPENDERS {
@@ -153,7 +153,7 @@ impl Clients<'_> {
             let offset =
                 |line: &str| serde_json::from_str::<serde_json::Value>(line).ok()?["offset"].as_u64();
             let offsets: Option<Vec<u64>> = lines.map(offset).collect();
-            told.insert(me, offsets.with_context(|| format!("client {me} said: {text}"))?);
+            acked.insert(me, offsets.with_context(|| format!("client {me} said: {text}"))?);
         }
         let whole = match client.lookup(new.as_bytes()).await {
             Err(error) if error.code() == Some(Code::NotFound) => 0,
@@ -184,7 +184,7 @@ async fn check_content(client: &Client, path: &str, seeds: &[u64]) -> anyhow::Re
 async fn verify(
     client: &Client,
     log: &str,
-    told: BTreeMap<u64, Vec<u64>>,
+    acked: BTreeMap<u64, Vec<u64>>,
     outcome: &mut Outcome,
 ) -> anyhow::Result<()> {
     let file = client.open(log.as_bytes()).await?;
@@ -201,7 +201,7 @@ async fn verify(
             bail!("record {key:?} lies at {first} and at {offset}");
         }
     }
-    for (me, offsets) in &told {
+    for (me, offsets) in &acked {
         for (n, offset) in offsets.iter().enumerate() {
             let lies = found.remove(&(*me, n as u64));
             if lies != Some(*offset) {

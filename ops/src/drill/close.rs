@@ -29,12 +29,12 @@ const BLOCKS: u64 = 64;
 pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Result<()> {
     for round in 0..setup.repeats {
         let home = setup.home.join(round.to_string());
-        one(&home, setup, round, outcome).await.with_context(|| format!("round {round}"))?;
+        run_round(&home, setup, round, outcome).await.with_context(|| format!("round {round}"))?;
     }
     Ok(())
 }
 
-async fn one(home: &Path, setup: Setup<'_>, round: u32, outcome: &mut Outcome) -> anyhow::Result<()> {
+async fn run_round(home: &Path, setup: Setup<'_>, round: u32, outcome: &mut Outcome) -> anyhow::Result<()> {
     let spec = Spec { security: Security::Open, ..Spec::small(3, 6) };
     let (mut cluster, _) = setup.start(&home.join("cluster"), &spec).await?;
     // For 3 s after its start, a leader does not remove replicas of stores that have not registered yet.
@@ -46,7 +46,7 @@ async fn one(home: &Path, setup: Setup<'_>, round: u32, outcome: &mut Outcome) -
     let stops = stop.clone();
     let writer = tokio::task::spawn_blocking(move || write(&path, &stops));
     tokio::time::sleep(SETTLE).await;
-    load.mark();
+    load.mark_fault();
 
     let admin = |words: &[&str]| {
         let mut command = Command::new(setup.binary);
@@ -66,7 +66,7 @@ async fn one(home: &Path, setup: Setup<'_>, round: u32, outcome: &mut Outcome) -
         }
         let client = cluster.wait_until_healthy().await?;
         let mut context = FaultContext { cluster: &mut cluster, client: &client, load: &load };
-        let killed = context.inject(DrillKind::Leader).await?;
+        let killed = context.inject(DrillKind::LeaderKill).await?;
         tokio::time::sleep(SETTLE).await;
         killed.iter().try_for_each(|name| cluster.start(name))?;
     }
@@ -74,9 +74,9 @@ async fn one(home: &Path, setup: Setup<'_>, round: u32, outcome: &mut Outcome) -
     stop.store(true, Ordering::Relaxed);
     outcome.count("writes through a mount", writer.await??);
     mount.end()?;
-    let Report { sides, acked, registers, .. } = load.stop().await?;
+    let Report { op_stats, acked, registers, .. } = load.stop().await?;
     outcome.count(load::LINEARIZABLE, registers.check(cluster.dir())?);
-    outcome.add_sides(sides);
+    outcome.add_op_stats(op_stats);
     let client = cluster.wait_until_healthy().await?;
     outcome.count("operations acknowledged", acked.len() as u64);
     outcome.count("operations verified", load::verify(&client, &plan, &acked).await?);

@@ -5,7 +5,7 @@ mod load;
 
 use super::faults::wait_until_repaired;
 use super::outcome::Outcome;
-use super::{LoopDisk, POWER_DISK_BYTES, SETTLE, Setup, WHOLE_WITHIN, kill_and_report, leader};
+use super::{LoopDisk, POWER_DISK_BYTES, REPAIR_TIMEOUT, SETTLE, Setup, kill_and_report, leader};
 use crate::cluster::Cluster;
 use crate::erasure;
 use anyhow::{Context, ensure};
@@ -23,14 +23,14 @@ pub(super) enum CodedFault {
     ServerKill,
     StoreLost,
     Rewrite,
-    Power,
+    PowerLoss,
 }
 
 const DIRECTORY: &[u8] = b"/coded";
 /// Chunk size in bytes. It is small, so that there are many conversions.
 const CHUNK_BYTES: u64 = 4 << 20;
 /// How long a killed server is down.
-const AWAY: Duration = Duration::from_secs(2);
+const DOWNTIME: Duration = Duration::from_secs(2);
 /// How long the load continues after a loss of power.
 const AFTER_POWER_LOSS: Duration = Duration::from_secs(3);
 /// Number of servers that are killed while files are rewritten: in turn a chunkserver and the leading master.
@@ -38,13 +38,13 @@ const KILLS: usize = 4;
 
 /// Runs all repeats on one cluster. The environment variable `SEED` sets the seed.
 pub(super) async fn run(fault: CodedFault, setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Result<()> {
-    let seed = super::number("SEED", || rand::random::<u32>().into())?;
+    let seed = super::env_number("SEED", || rand::random::<u32>().into())?;
     outcome.notes.push(format!("seed {seed}"));
     let mut spec = erasure::spec(3);
     std::fs::create_dir_all(setup.home)?;
     // The disk is dropped after the cluster, whose servers use it.
     let mut disk = None;
-    if fault == CodedFault::Power {
+    if fault == CodedFault::PowerLoss {
         spec.chunkserver_extra += &format!("capacity_bytes = {}\n", POWER_DISK_BYTES / 8);
         disk = Some(LoopDisk::new(&setup.home.join("disk"), POWER_DISK_BYTES, setup.disks)?);
     }
@@ -78,17 +78,17 @@ impl Repeat<'_> {
         self.client.set_policy(DIRECTORY, policy).await?;
         let files = Files::write(&self.client, self.rng).await?;
         erasure::code_at_once(&self.client, DIRECTORY).await?;
-        if fault != CodedFault::Power {
+        if fault != CodedFault::PowerLoss {
             files.wait_until_coded(&self.client).await?;
         }
-        let rewrites = matches!(fault, CodedFault::Rewrite | CodedFault::Power);
+        let rewrites = matches!(fault, CodedFault::Rewrite | CodedFault::PowerLoss);
         let load = CodedLoad::start(&self.cluster.client_config()?, files, rewrites, self.rng).await?;
         let mut lost = None;
         match fault {
             CodedFault::ServerKill => self.kill_two_servers(&load).await?,
             CodedFault::StoreLost => lost = Some(self.lose_store(&load).await?),
             CodedFault::Rewrite => self.kill_in_turn(&load).await?,
-            CodedFault::Power => self.lose_power(&load).await?,
+            CodedFault::PowerLoss => self.lose_power(&load).await?,
         }
         let files = load.stop(self.outcome).await?;
         files.wait_until_coded(&self.client).await?;
@@ -119,9 +119,9 @@ impl Repeat<'_> {
 
     async fn kill_two_servers(&mut self, load: &CodedLoad) -> anyhow::Result<()> {
         tokio::time::sleep(SETTLE).await;
-        let struck = load.mark();
+        let struck = load.mark_fault();
         let down = self.kill_servers_with_data(2).await?;
-        tokio::time::sleep(AWAY).await;
+        tokio::time::sleep(DOWNTIME).await;
         down.iter().try_for_each(|name| self.cluster.start(name))?;
         wait_until_repaired(&self.cluster.wait_until_healthy().await?).await?;
         self.outcome.repair_times.push(struck.elapsed());
@@ -132,7 +132,7 @@ impl Repeat<'_> {
     async fn lose_store(&mut self, load: &CodedLoad) -> anyhow::Result<String> {
         tokio::time::sleep(SETTLE).await;
         let store = self.stores_with_data(1).await?[0];
-        let (name, struck) = (self.cluster.server_of(store)?, load.mark());
+        let (name, struck) = (self.cluster.server_of(store)?, load.mark_fault());
         kill_and_report(self.cluster, &name).await?;
         erasure::declare_lost(&self.client, store).await?;
         for path in load::paths() {
@@ -144,7 +144,7 @@ impl Repeat<'_> {
 
     async fn kill_in_turn(&mut self, load: &CodedLoad) -> anyhow::Result<()> {
         tokio::time::sleep(SETTLE).await;
-        load.mark();
+        load.mark_fault();
         for n in 0..KILLS {
             self.wait_for_job().await?;
             let name = match n % 2 {
@@ -158,7 +158,7 @@ impl Repeat<'_> {
             } else {
                 self.cluster.kill(&name)?;
             }
-            tokio::time::sleep(AWAY).await;
+            tokio::time::sleep(DOWNTIME).await;
             self.cluster.start(&name)?;
             self.cluster.wait_until_healthy().await?;
         }
@@ -169,7 +169,7 @@ impl Repeat<'_> {
         let disk = self.disk.context("the cluster has a disk of its own")?;
         tokio::time::sleep(Duration::from_millis(self.rng.random_range(0..2000))).await;
         self.wait_for_job().await?;
-        load.mark();
+        load.mark_fault();
         for name in self.cluster.names()? {
             self.cluster.kill(&name)?;
         }
@@ -191,7 +191,7 @@ impl Repeat<'_> {
             if report.jobs > 0 {
                 return Ok(());
             }
-            ensure!(began.elapsed() < WHOLE_WITHIN, "no conversion begins: {report:?}");
+            ensure!(began.elapsed() < REPAIR_TIMEOUT, "no conversion begins: {report:?}");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }

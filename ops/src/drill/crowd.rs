@@ -28,19 +28,19 @@ const OPEN_FILES: u64 = 10_000;
 const SMALL_BYTES: usize = 256;
 const RECORD_BYTES: usize = 4096;
 /// Number of files in each directory.
-const DIRECTORY: u64 = 1000;
+const FILES_PER_DIRECTORY: u64 = 1000;
 /// Memory limits for a mount and for a chunkserver, in bytes. Small writes stay in a chunkserver's memory
 /// until they are written back, and a chunk takes 0.5 to 1 KB.
 const MOUNT_MAX: u64 = 256 << 20;
 const CHUNKSERVER_MAX: u64 = 256 << 20;
 /// Interval at which memory is measured.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long clients append, and the interval between two records of a client.
-const APPENDING: Duration = Duration::from_secs(15);
-const EVERY: Duration = Duration::from_millis(500);
+const APPEND_DURATION: Duration = Duration::from_secs(15);
+const APPEND_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Resident memory of a process in bytes.
-pub(super) fn resident(pid: u32) -> anyhow::Result<u64> {
+pub(super) fn resident_bytes(pid: u32) -> anyhow::Result<u64> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
     let line = text.lines().find_map(|l| l.strip_prefix("VmRSS:")).context("no VmRSS")?;
     Ok(line.trim().trim_end_matches(" kB").parse::<u64>()? * 1024)
@@ -61,17 +61,17 @@ async fn watch(
     let mut most = BTreeMap::new();
     while !stop.load(Ordering::Relaxed) {
         for (name, pid) in &processes {
-            let now = resident(*pid).with_context(|| format!("{name} is gone"))?;
+            let now = resident_bytes(*pid).with_context(|| format!("{name} is gone"))?;
             let known: &mut u64 = most.entry(name.clone()).or_default();
             *known = now.max(*known);
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(most)
 }
 
 fn directory(kind: &str, n: u64) -> String {
-    format!("/{kind}-{}", n / DIRECTORY)
+    format!("/{kind}-{}", n / FILES_PER_DIRECTORY)
 }
 
 fn path(kind: &str, n: u64) -> String {
@@ -79,7 +79,7 @@ fn path(kind: &str, n: u64) -> String {
 }
 
 async fn directories(client: &Client, kind: &str, files: u64) -> anyhow::Result<()> {
-    for n in (0..files).step_by(DIRECTORY as usize) {
+    for n in (0..files).step_by(FILES_PER_DIRECTORY as usize) {
         client.mkdir(directory(kind, n).as_bytes(), true, 0o755).await?;
     }
     Ok(())
@@ -96,8 +96,8 @@ async fn append(config: Config, n: u64, stop: Arc<AtomicBool>) -> anyhow::Result
     let mut appender = client.appender(path.as_bytes()).await?;
     let mut records = 0;
     // The clients begin at different times.
-    tokio::time::sleep(EVERY * n as u32 / CLIENTS as u32).await;
-    let mut turns = tokio::time::interval(EVERY);
+    tokio::time::sleep(APPEND_INTERVAL * n as u32 / CLIENTS as u32).await;
+    let mut turns = tokio::time::interval(APPEND_INTERVAL);
     turns.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     while !stop.load(Ordering::Relaxed) {
         turns.tick().await;
@@ -150,9 +150,9 @@ pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Resu
     for _ in 0..setup.repeats {
         directories(&client, "appended", CLIENTS).await?;
         directories(&client, "open", OPEN_FILES).await?;
-        one(&cluster, setup, outcome).await?;
+        run_round(&cluster, setup, outcome).await?;
         for kind in ["appended", "open"] {
-            for n in (0..OPEN_FILES.max(CLIENTS)).step_by(DIRECTORY as usize) {
+            for n in (0..OPEN_FILES.max(CLIENTS)).step_by(FILES_PER_DIRECTORY as usize) {
                 // There are fewer files of some kinds, so some directories do not exist.
                 let _ = client.unlink(directory(kind, n).as_bytes(), true).await;
             }
@@ -161,7 +161,7 @@ pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Resu
     cluster.stop_all()
 }
 
-async fn one(cluster: &Cluster, setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Result<()> {
+async fn run_round(cluster: &Cluster, setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Result<()> {
     let config = cluster.client_config()?;
     let mount = DrillMount::new(setup.home, "mnt", cluster, setup.binary, &[])?;
     let mut watched = servers(cluster)?;
@@ -173,7 +173,7 @@ async fn one(cluster: &Cluster, setup: Setup<'_>, outcome: &mut Outcome) -> anyh
         (0..CLIENTS).map(|n| tokio::spawn(append(config.clone(), n, stop_appending.clone()))).collect();
     let point = mount.point().to_owned();
     let opening = tokio::task::spawn_blocking(move || open_many(&point));
-    tokio::time::sleep(APPENDING).await;
+    tokio::time::sleep(APPEND_DURATION).await;
     let opened = opening.await??;
     stop_appending.store(true, Ordering::Relaxed);
     let mut records = 0;

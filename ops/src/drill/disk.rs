@@ -177,7 +177,7 @@ impl LoopDisk {
     /// the store by it.
     pub fn plug(&self) -> anyhow::Result<()> {
         self.unmount()?;
-        self.leave_other_mounts()?;
+        self.detach_from_other_mounts()?;
         let other = self.image.with_extension("other");
         std::fs::File::create(&other)?.set_len(4096)?;
         let taken = losetup(&["--find", "--show"], &other)?;
@@ -188,7 +188,7 @@ impl LoopDisk {
 
     /// A process with mounts of its own, such as a program in a network namespace, can still have the disk mounted.
     /// Until it ends, the kernel would mount the failed file system again. So the image is replaced by a copy.
-    fn leave_other_mounts(&self) -> anyhow::Result<()> {
+    fn detach_from_other_mounts(&self) -> anyhow::Result<()> {
         let began = Instant::now();
         while !losetup(&["--associated"], &self.image)?.is_empty() {
             if began.elapsed() > DETACHED_WITHIN {

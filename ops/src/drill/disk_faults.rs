@@ -4,9 +4,9 @@
 //! enough.
 
 use super::disk::LoopDisk;
-use super::faults::{SLOW_UNNOTICED, wait_until_repaired};
+use super::faults::{SLOW_DETECTION_TIME, wait_until_repaired};
 use super::load::Load;
-use super::{WHOLE_WITHIN, store_of};
+use super::{REPAIR_TIMEOUT, store_of};
 use crate::cluster::Cluster;
 use anyhow::{Context, ensure};
 use client::Client;
@@ -20,29 +20,29 @@ pub(super) const MASTER_DISK_BYTES: u64 = 1 << 30;
 pub(super) const VICTIM: &str = "cs1";
 
 /// How long the disk hangs: writes neither finish nor fail.
-const HANGS: Duration = Duration::from_secs(6);
+const HANG_DURATION: Duration = Duration::from_secs(6);
 
 /// Time after which new chunks are placed on a store that is not suspected any more.
-const USED_AGAIN: Duration = Duration::from_secs(1);
+const SUSPICION_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Number of writes per second on a slow disk.
 const SLOW_WRITES_PER_S: u32 = 20;
 
 /// Waits until the masters use the store again. After an earlier round they avoid it for some time.
-async fn used_again(cluster: &Cluster, client: &Client) -> anyhow::Result<()> {
+async fn wait_until_unsuspected(cluster: &Cluster, client: &Client) -> anyhow::Result<()> {
     let store = store_of(cluster, VICTIM)?;
     let began = Instant::now();
     while client.stores().await?.iter().any(|s| s.store == store && s.doubted) {
-        ensure!(began.elapsed() <= WHOLE_WITHIN, "{store} is still doubted");
-        tokio::time::sleep(USED_AGAIN).await;
+        ensure!(began.elapsed() <= REPAIR_TIMEOUT, "{store} is still doubted");
+        tokio::time::sleep(SUSPICION_POLL_INTERVAL).await;
     }
     Ok(())
 }
 
 pub(super) async fn hang(cluster: &Cluster, disk: &LoopDisk, client: &Client) -> anyhow::Result<()> {
-    used_again(cluster, client).await?;
+    wait_until_unsuspected(cluster, client).await?;
     let _frozen = disk.freeze()?;
-    tokio::time::sleep(HANGS).await;
+    tokio::time::sleep(HANG_DURATION).await;
     Ok(())
 }
 
@@ -52,7 +52,7 @@ pub(super) async fn hang_leader(disk: &LoopDisk, client: &Client) -> anyhow::Res
     let before = client.status().await?.leader;
     let (_frozen, began) = (disk.freeze()?, Instant::now());
     let mut changed = None;
-    while began.elapsed() < HANGS {
+    while began.elapsed() < HANG_DURATION {
         if changed.is_none() && client.status().await?.leader != before {
             changed = Some(began.elapsed());
         }
@@ -69,14 +69,14 @@ pub(super) async fn slow(
     client: &Client,
     load: &Load,
 ) -> anyhow::Result<()> {
-    used_again(cluster, client).await?;
+    wait_until_unsuspected(cluster, client).await?;
     let pid = cluster.worker_pid(VICTIM).context("the worker does not run")?;
     let _throttled = disk.throttle(pid, SLOW_WRITES_PER_S)?;
-    tokio::time::sleep(SLOW_UNNOTICED).await;
-    load.mark();
+    tokio::time::sleep(SLOW_DETECTION_TIME).await;
+    load.mark_fault();
     // The masters must suspect the store, since a minute of suspicion raises a warning for administrators.
     let (store, began, mut is_suspected) = (store_of(cluster, VICTIM)?, Instant::now(), false);
-    while began.elapsed() < HANGS {
+    while began.elapsed() < HANG_DURATION {
         is_suspected |= client.stores().await?.iter().any(|s| s.store == store && s.doubted);
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -89,12 +89,12 @@ pub(super) async fn run(cluster: &mut Cluster, disk: &LoopDisk, client: &Client)
     let began = Instant::now();
     disk.pull()?;
     while client.stores().await?.iter().any(|s| s.store == store && s.up) {
-        ensure!(began.elapsed() <= WHOLE_WITHIN, "{store} is still in service");
+        ensure!(began.elapsed() <= REPAIR_TIMEOUT, "{store} is still in service");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     let out = began.elapsed();
     while cluster.exited().is_none_or(|name| name != VICTIM) {
-        ensure!(began.elapsed() <= WHOLE_WITHIN, "{VICTIM} does not end without its disk");
+        ensure!(began.elapsed() <= REPAIR_TIMEOUT, "{VICTIM} does not end without its disk");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     wait_until_repaired(client).await?;

@@ -2,7 +2,7 @@
 
 use super::coded::CodedFault;
 use super::load::Load;
-use super::{WHOLE_WITHIN, kill_and_report, leader, store_of};
+use super::{REPAIR_TIMEOUT, kill_and_report, leader, store_of};
 use crate::cluster::{Cluster, signal};
 use crate::net::Net;
 use crate::timeline::{self, MarkKind};
@@ -12,15 +12,15 @@ use std::time::{Duration, Instant};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DrillKind {
-    Leader,
+    LeaderKill,
     LeaderPause,
-    TwoMasters,
-    Rolling,
+    TwoMastersKill,
+    RollingRestart,
     Drain,
     Grow,
     Aged,
-    Worker,
-    Server,
+    WorkerKill,
+    ServerKill,
     Pause,
     Cut,
     CutLeader,
@@ -28,37 +28,37 @@ pub(super) enum DrillKind {
     CutOneWay,
     CutPrimary,
     CutMasters,
-    Busy,
+    BusyLinks,
     BadCable,
-    Everything,
-    Power,
-    Pulled,
-    Hang,
+    KillAll,
+    PowerLoss,
+    DiskPulled,
+    DiskHang,
     LeaderHang,
     SlowDisk,
     Clients,
-    Lost,
+    StoreLost,
     FullDisk,
-    Storm,
-    Many,
+    AppendStorm,
+    ManyChunks,
     Crowd,
     Close,
     Mounted,
     Files,
     Snapshots,
     Slow,
-    Away,
+    ServerAway,
     Watch,
     Coded(CodedFault),
 }
 
 /// How long a process is paused, or a host disconnected.
-const AWAY: Duration = Duration::from_secs(6);
+const DOWNTIME: Duration = Duration::from_secs(6);
 /// A slow process alternates between being stopped for `SLOW_STOPPED` and running for `SLOW_RUNS`.
 const SLOW_STOPPED: Duration = Duration::from_millis(180);
 const SLOW_RUNS: Duration = Duration::from_millis(20);
 /// Time limit until a slow process is noticed.
-pub(super) const SLOW_UNNOTICED: Duration = Duration::from_secs(4);
+pub(super) const SLOW_DETECTION_TIME: Duration = Duration::from_secs(4);
 /// Time limit for the health report to show or clear a problem that has no grace period.
 const REPORTED_WITHIN: Duration = Duration::from_secs(20);
 /// How long two of three masters are down.
@@ -73,9 +73,9 @@ pub(super) struct FaultContext<'a> {
 
 impl FaultContext<'_> {
     /// Injects a fault. Returns the servers that must be started again.
-    pub async fn inject(&mut self, hit: DrillKind) -> anyhow::Result<Vec<String>> {
-        match hit {
-            DrillKind::Leader => {
+    pub async fn inject(&mut self, fault: DrillKind) -> anyhow::Result<Vec<String>> {
+        match fault {
+            DrillKind::LeaderKill => {
                 let name = leader(self.client).await?;
                 self.cluster.kill(&name)?;
                 return Ok(vec![name]);
@@ -84,8 +84,8 @@ impl FaultContext<'_> {
                 let name = leader(self.client).await?;
                 pause(self.cluster.pid(&name).context("the leader does not run")?).await?;
             }
-            DrillKind::TwoMasters => self.two_masters().await?,
-            DrillKind::Rolling => {
+            DrillKind::TwoMastersKill => self.two_masters().await?,
+            DrillKind::RollingRestart => {
                 for name in self.cluster.names()? {
                     self.cluster.stop_server(&name)?;
                     self.cluster.start(&name)?;
@@ -93,12 +93,12 @@ impl FaultContext<'_> {
                 }
             }
             DrillKind::Drain => self.drain().await?,
-            DrillKind::Worker => {
+            DrillKind::WorkerKill => {
                 let name = self.victim().await?;
                 signal(self.worker(&name)?, "KILL")?;
                 return Ok(vec![name]);
             }
-            DrillKind::Server | DrillKind::Lost | DrillKind::Busy => {
+            DrillKind::ServerKill | DrillKind::StoreLost | DrillKind::BusyLinks => {
                 let name = self.victim().await?;
                 kill_and_report(self.cluster, &name).await?;
                 return Ok(vec![name]);
@@ -107,10 +107,10 @@ impl FaultContext<'_> {
             DrillKind::Slow => {
                 let name = self.victim().await?;
                 let pid = self.worker(&name)?;
-                slow(pid, SLOW_UNNOTICED).await?;
+                slow(pid, SLOW_DETECTION_TIME).await?;
                 // Only waits after this moment count.
-                self.load.mark();
-                slow(pid, AWAY).await?;
+                self.load.mark_fault();
+                slow(pid, DOWNTIME).await?;
             }
             DrillKind::Cut => self.disconnect(&[self.victim().await?]).await?,
             DrillKind::CutLeader => self.disconnect(&[leader(self.client).await?]).await?,
@@ -144,17 +144,17 @@ impl FaultContext<'_> {
             DrillKind::BadCable => {
                 let name = self.victim().await?;
                 self.net().add_packet_loss(&name)?;
-                tokio::time::sleep(SLOW_UNNOTICED).await;
-                self.load.mark();
-                tokio::time::sleep(AWAY).await;
+                tokio::time::sleep(SLOW_DETECTION_TIME).await;
+                self.load.mark_fault();
+                tokio::time::sleep(DOWNTIME).await;
                 self.net().remove_packet_loss(&name)?;
             }
-            DrillKind::Everything | DrillKind::Power => {
+            DrillKind::KillAll | DrillKind::PowerLoss => {
                 for name in self.cluster.names()? {
                     self.cluster.kill(&name)?;
                 }
             }
-            _ => unreachable!("{hit:?} has a course of its own"),
+            _ => unreachable!("{fault:?} has a course of its own"),
         }
         Ok(vec![])
     }
@@ -194,7 +194,7 @@ impl FaultContext<'_> {
             if !drains.iter().any(|d| d.server == server && d.chunks + d.copies > 0) {
                 break;
             }
-            if began.elapsed() > WHOLE_WITHIN {
+            if began.elapsed() > REPAIR_TIMEOUT {
                 bail!("{drains:?}: not drained; {:?}", self.client.repairs().await?.0.first());
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -205,14 +205,14 @@ impl FaultContext<'_> {
     /// Disconnects hosts for some time.
     async fn disconnect(&self, names: &[String]) -> anyhow::Result<()> {
         names.iter().try_for_each(|name| self.net().pull(name))?;
-        tokio::time::sleep(AWAY).await;
+        tokio::time::sleep(DOWNTIME).await;
         names.iter().try_for_each(|name| self.net().plug(name))
     }
 
     /// Drops all packets from one host to the hosts in `to` for some time.
     async fn block(&self, from: &str, to: &[String]) -> anyhow::Result<()> {
         to.iter().try_for_each(|to| self.net().block(from, to))?;
-        tokio::time::sleep(AWAY).await;
+        tokio::time::sleep(DOWNTIME).await;
         to.iter().try_for_each(|to| self.net().unblock(from, to))
     }
 
@@ -258,7 +258,7 @@ async fn slow(pid: u32, time: Duration) -> anyhow::Result<()> {
 /// Pauses a process for some time.
 async fn pause(pid: u32) -> anyhow::Result<()> {
     signal(pid, "STOP")?;
-    tokio::time::sleep(AWAY).await;
+    tokio::time::sleep(DOWNTIME).await;
     signal(pid, "CONT")
 }
 
@@ -282,7 +282,7 @@ pub(super) async fn wait_for_problem(client: &Client, code: &str, is_there: bool
 pub(super) async fn wait_until_repaired(client: &Client) -> anyhow::Result<()> {
     let began = Instant::now();
     while client.status().await?.degraded > 0 || client.repairs().await?.1 > 0 {
-        if began.elapsed() > WHOLE_WITHIN {
+        if began.elapsed() > REPAIR_TIMEOUT {
             let (items, count) = client.repairs().await?;
             bail!("{count} chunks still lack members: {:?}", items.first());
         }

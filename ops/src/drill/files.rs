@@ -7,7 +7,7 @@ mod program;
 use super::faults::wait_until_repaired;
 use super::mounted::DrillMount;
 use super::outcome::Outcome;
-use super::{Setup, kill_and_report, leader, number};
+use super::{Setup, env_number, kill_and_report, leader};
 use crate::cluster::{Cluster, Spec};
 use crate::timeline::Operation;
 use anyhow::Context;
@@ -28,14 +28,14 @@ const CHUNK_BYTES: u64 = 1024 * 1024;
 /// Number of servers that are killed in each repeat, in turn a chunkserver and the leading master; how long
 /// each is down; and the pause before the next one.
 const KILLS: usize = 4;
-const AWAY: Duration = Duration::from_secs(2);
-const BETWEEN: Duration = Duration::from_secs(3);
+const DOWNTIME: Duration = Duration::from_secs(2);
+const KILL_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Runs all repeats on one cluster. The environment variable `SEED` sets the seed of the first program, and
 /// the others use the next ones. `STRICT` sets the number of programs with strict mounts.
 pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Result<()> {
-    let seed = number("SEED", || rand::random::<u32>().into())?;
-    let strict = number("STRICT", || STRICT_PROGRAMS)?;
+    let seed = env_number("SEED", || rand::random::<u32>().into())?;
+    let strict = env_number("STRICT", || STRICT_PROGRAMS)?;
     outcome.notes.push(format!("seed {seed}"));
     let (mut cluster, client) = setup.start(&setup.home.join("cluster"), &Spec::small(3, 4)).await?;
     client.mkdir(b"/files", true, 0o755).await?;
@@ -49,14 +49,14 @@ pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Resu
     let mounts = [two(["mnt", "second"], &[])?, two(["strict", "second-strict"], &["--strict"])?];
     for round in 0..u64::from(setup.repeats) {
         let seed = seed + round * (PROGRAMS + strict);
-        let done = one(setup.home, &mut cluster, &mounts, seed, strict, outcome).await;
+        let done = run_round(setup.home, &mut cluster, &mounts, seed, strict, outcome).await;
         done.with_context(|| format!("SEED={seed}"))?;
     }
     mounts.into_iter().flatten().try_for_each(DrillMount::end)?;
     cluster.stop_all()
 }
 
-async fn one(
+async fn run_round(
     home: &Path,
     cluster: &mut Cluster,
     mounts: &[[DrillMount; 2]; 2],
@@ -82,7 +82,7 @@ async fn one(
         }));
     }
     for n in 0..KILLS {
-        tokio::time::sleep(BETWEEN).await;
+        tokio::time::sleep(KILL_INTERVAL).await;
         let victim = match n % 2 {
             0 => format!("cs{}", seed as usize % 4 + 1),
             _ => leader(&cluster.wait_until_healthy().await?).await?,
@@ -92,7 +92,7 @@ async fn one(
         } else {
             cluster.kill(&victim)?
         }
-        tokio::time::sleep(AWAY).await;
+        tokio::time::sleep(DOWNTIME).await;
         cluster.start(&victim)?;
         if running.iter().any(|program| program.is_finished()) {
             break;
@@ -100,9 +100,9 @@ async fn one(
     }
     over.store(true, Ordering::Relaxed);
     for program in running {
-        let told = program.await??;
-        outcome.count("changes acknowledged", told.changes);
-        outcome.count("files verified", told.verified);
+        let report = program.await??;
+        outcome.count("changes acknowledged", report.changes);
+        outcome.count("files verified", report.verified);
     }
     wait_until_repaired(&cluster.wait_until_healthy().await?).await
 }

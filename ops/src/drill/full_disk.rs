@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 const DISK_BYTES: u64 = 2000 << 20;
 /// Space that another program uses at first, in bytes. Each of the three stores accepts new chunks as long as
 /// its share of the free space is enough for two.
-const OTHERS_BYTES: u64 = 3 * 4 * CHUNK_BYTES_MAX;
+const FOREIGN_FILE_BYTES: u64 = 3 * 4 * CHUNK_BYTES_MAX;
 /// Number of writes to each file.
 const BLOCKS: u64 = 8;
 /// The disk must be full before this many files were written.
@@ -31,9 +31,9 @@ const FILES_MAX: u64 = 200;
 /// Masters without space must refuse before this many files were created.
 const NAMES_MAX: u64 = 20_000;
 /// Time limit for a refusal, and for writes to work again after space was freed.
-const WITHIN: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// Pause between two attempts.
-const AGAIN: Duration = Duration::from_millis(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 fn path(n: u64) -> Vec<u8> {
     format!("/full-{n}").into_bytes()
@@ -80,7 +80,7 @@ async fn until_done(change: impl AsyncFn() -> client::Result<()>) -> client::Res
     let began = Instant::now();
     loop {
         match change().await {
-            Err(_) if began.elapsed() <= WITHIN => tokio::time::sleep(AGAIN).await,
+            Err(_) if began.elapsed() <= TIMEOUT => tokio::time::sleep(RETRY_INTERVAL).await,
             done => return done.map(|()| began.elapsed()),
         }
     }
@@ -89,15 +89,15 @@ async fn until_done(change: impl AsyncFn() -> client::Result<()>) -> client::Res
 pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Result<()> {
     for round in 0..setup.repeats {
         let home = setup.home.join(round.to_string());
-        one(&home, setup, outcome).await.with_context(|| format!("round {round}"))?;
+        run_round(&home, setup, outcome).await.with_context(|| format!("round {round}"))?;
     }
     Ok(())
 }
 
-async fn one(home: &Path, setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Result<()> {
+async fn run_round(home: &Path, setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Result<()> {
     let disk = LoopDisk::new(home, DISK_BYTES, setup.disks)?;
     let others = disk.path().join("others");
-    rustix::fs::fallocate(std::fs::File::create(&others)?, FallocateFlags::empty(), 0, OTHERS_BYTES)?;
+    rustix::fs::fallocate(std::fs::File::create(&others)?, FallocateFlags::empty(), 0, FOREIGN_FILE_BYTES)?;
     let (mut cluster, client) = setup.start(&disk.path().join("cluster"), &Spec::small(3, 3)).await?;
     let mut acked = 0;
     let mut refused_after = fill(&client, &mut acked).await?;
@@ -110,7 +110,7 @@ async fn one(home: &Path, setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Re
     refused_after = refused_after.max(fill(&client, &mut acked).await?);
     timeline::failure("the disk is full again");
     wait_for_problem(&client, "SPACE_FULL", true).await?;
-    ensure!(refused_after <= WITHIN, "the refusal took {} s", refused_after.as_secs());
+    ensure!(refused_after <= TIMEOUT, "the refusal took {} s", refused_after.as_secs());
     verify(&client, 0..acked).await?;
     for name in cluster.names()? {
         cluster.kill(&name)?;
@@ -132,7 +132,7 @@ async fn one(home: &Path, setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Re
     let writable_after = began.elapsed();
     wait_for_problem(&client, "SPACE_FULL", false).await?;
     verify(&client, deleted..acked).await?;
-    let (made, names_after) = masters_without_room(&client, &mut cluster, disk.path()).await?;
+    let (made, names_after) = check_masters_on_full_disk(&client, &mut cluster, disk.path()).await?;
     verify(&client, deleted..acked).await.context("after the masters had no room")?;
     cluster.stop_all()?;
     outcome.count("files verified, before and after a restart on the full disk", acked);
@@ -145,7 +145,7 @@ async fn one(home: &Path, setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Re
 }
 
 /// Fills the disk completely with a file of another program.
-fn take_all(disk: &Path, others: &Path) -> anyhow::Result<()> {
+fn fill_disk(disk: &Path, others: &Path) -> anyhow::Result<()> {
     let file = std::fs::File::create(others)?;
     let full = rustix::fs::statvfs(disk)?;
     let mut bytes = full.f_bfree * full.f_frsize;
@@ -162,13 +162,13 @@ fn take_all(disk: &Path, others: &Path) -> anyhow::Result<()> {
 /// Fills the disk. The masters must refuse new files without losing any, no master may exit, and chunkservers
 /// must be able to restart. Returns how many files were created, and how long it took until one could be
 /// created again after space was freed.
-async fn masters_without_room(
+async fn check_masters_on_full_disk(
     client: &Client,
     cluster: &mut Cluster,
     disk: &Path,
 ) -> anyhow::Result<(u64, Duration)> {
     let others = disk.join("others");
-    take_all(disk, &others)?;
+    fill_disk(disk, &others)?;
     let name = |n: u64| format!("/name-{n}").into_bytes();
     let make = async |n: u64| client.mkdir(&name(n), false, 0o755).await;
     let mut made = 0;

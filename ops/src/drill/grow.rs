@@ -1,6 +1,6 @@
 //! An empty chunkserver joins full ones, and the masters move chunks to it.
 
-use super::WHOLE_WITHIN;
+use super::REPAIR_TIMEOUT;
 use super::load::put_blocks;
 use crate::cluster::{Cluster, Spec};
 use anyhow::ensure;
@@ -44,7 +44,7 @@ pub(super) async fn run(
                 began.elapsed().as_secs_f64()
             ));
         }
-        ensure!(began.elapsed() <= WHOLE_WITHIN, "it does not converge: {used:?}");
+        ensure!(began.elapsed() <= REPAIR_TIMEOUT, "it does not converge: {used:?}");
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }

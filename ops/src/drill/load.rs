@@ -1,7 +1,7 @@
 //! The load of a drill: clients that append records, write files, create small files and read. It remembers
 //! what was acknowledged, and checks it at the end.
 
-use super::registers::{REGISTERS, REST, Registers};
+use super::registers::{REGISTER_PAUSE, REGISTERS, Registers};
 use crate::timeline::Operation;
 use anyhow::{Context, bail, ensure};
 use client::{Client, Config};
@@ -110,7 +110,7 @@ pub struct Report {
     /// Operations during the fault, in percent of those in the same time before it, by kind. Empty if `mark_end_of_fault` was not called.
     pub during_fault: BTreeMap<&'static str, f64>,
     /// Operations before and after the fault, by kind.
-    pub sides: BTreeMap<&'static str, [OpStats; 2]>,
+    pub op_stats: BTreeMap<&'static str, [OpStats; 2]>,
     /// Everything that was acknowledged.
     pub acked: Vec<AckedOp>,
     /// The history of the registers.
@@ -122,14 +122,14 @@ pub struct Report {
 struct LoadState {
     stop: AtomicBool,
     began: Instant,
-    marked: OnceLock<Instant>,
+    fault_began: OnceLock<Instant>,
     fault_ended: OnceLock<Instant>,
-    /// When the last client started. From then on, `compared` counts operations by kind, before and during
+    /// When the last client started. From then on, `op_counts` counts operations by kind, before and during
     /// the fault.
-    complete: OnceLock<Instant>,
-    compared: Mutex<BTreeMap<&'static str, [u32; 2]>>,
+    all_started: OnceLock<Instant>,
+    op_counts: Mutex<BTreeMap<&'static str, [u32; 2]>>,
     acked: Mutex<Vec<AckedOp>>,
-    sides: Mutex<BTreeMap<&'static str, [OpStats; 2]>>,
+    op_stats: Mutex<BTreeMap<&'static str, [OpStats; 2]>>,
     registers: Registers,
     errors: Mutex<Option<(u64, String)>>,
     plan: LoadPlan,
@@ -142,26 +142,27 @@ impl LoadState {
         if took > SLOW {
             tracing::debug!(kind, ms = took.as_millis() as u64, "a slow operation ended");
         }
-        let mut sides = self.sides.lock().expect("never poisoned");
-        let side = &mut sides.entry(kind).or_default()[usize::from(self.marked.get().is_some())];
+        let mut op_stats = self.op_stats.lock().expect("never poisoned");
+        let side = &mut op_stats.entry(kind).or_default()[usize::from(self.fault_began.get().is_some())];
         side.longest = took.max(side.longest);
         side.done += 1;
-        if self.complete.get().is_some() && self.fault_ended.get().is_none() {
-            let mut compared = self.compared.lock().expect("never poisoned");
-            compared.entry(kind).or_default()[usize::from(self.marked.get().is_some())] += 1;
+        if self.all_started.get().is_some() && self.fault_ended.get().is_none() {
+            let mut op_counts = self.op_counts.lock().expect("never poisoned");
+            op_counts.entry(kind).or_default()[usize::from(self.fault_began.get().is_some())] += 1;
         }
     }
 
     /// Operations during the fault in percent of those before it, by kind.
     fn percent_during_fault(&self) -> BTreeMap<&'static str, f64> {
-        let (Some(complete), Some(marked), Some(ended)) =
-            (self.complete.get(), self.marked.get(), self.fault_ended.get())
+        let (Some(all_started), Some(fault_began), Some(ended)) =
+            (self.all_started.get(), self.fault_began.get(), self.fault_ended.get())
         else {
             return BTreeMap::new();
         };
-        let times = (*marked - *complete).as_secs_f64() / (*ended - *marked).as_secs_f64().max(1e-3);
-        let compared = self.compared.lock().expect("never poisoned");
-        let with_before = compared.iter().filter(|(_, [before, _])| *before > 0);
+        let times =
+            (*fault_began - *all_started).as_secs_f64() / (*ended - *fault_began).as_secs_f64().max(1e-3);
+        let op_counts = self.op_counts.lock().expect("never poisoned");
+        let with_before = op_counts.iter().filter(|(_, [before, _])| *before > 0);
         let percent = |[before, during]: [u32; 2]| 100.0 * f64::from(during) / f64::from(before) * times;
         with_before.map(|(kind, counts)| (*kind, percent(*counts))).collect()
     }
@@ -170,7 +171,7 @@ impl LoadState {
         self.stop.load(Ordering::Relaxed)
     }
 
-    async fn rest(&self) {
+    async fn throttle(&self) {
         if !self.plan.pace.is_zero() {
             tokio::time::sleep(self.plan.pace).await;
         }
@@ -244,12 +245,12 @@ impl Load {
         let state = Arc::new(LoadState {
             stop: AtomicBool::new(false),
             began: Instant::now(),
-            marked: OnceLock::new(),
+            fault_began: OnceLock::new(),
             fault_ended: OnceLock::new(),
-            complete: OnceLock::new(),
-            compared: Mutex::default(),
+            all_started: OnceLock::new(),
+            op_counts: Mutex::default(),
             acked: Mutex::default(),
-            sides: Mutex::default(),
+            op_stats: Mutex::default(),
             registers: Registers::new(),
             errors: Mutex::default(),
             plan,
@@ -275,13 +276,13 @@ impl Load {
         tasks.push(tokio::spawn(put_stream(Client::connect(config.clone()).await?, state.clone())));
         tasks.push(tokio::spawn(small(Client::connect(config.clone()).await?, state.clone())));
         tasks.push(tokio::spawn(reads(Client::connect(config).await?, state.clone())));
-        state.complete.get_or_init(Instant::now);
+        state.all_started.get_or_init(Instant::now);
         Ok(Load { state, tasks })
     }
 
     /// Marks the time of the fault. Later operations are counted separately.
-    pub fn mark(&self) {
-        self.state.marked.get_or_init(Instant::now);
+    pub fn mark_fault(&self) {
+        self.state.fault_began.get_or_init(Instant::now);
     }
 
     /// Marks the end of the fault. The throughput during the fault is compared with that before it.
@@ -312,18 +313,18 @@ impl Load {
             task.await??;
         }
         let ended = Instant::now();
-        let marked = self.state.marked.get().copied().unwrap_or(ended);
-        let times = [marked - self.state.began, ended - marked];
+        let fault_began = self.state.fault_began.get().copied().unwrap_or(ended);
+        let times = [fault_began - self.state.began, ended - fault_began];
         let during_fault = self.state.percent_during_fault();
-        let mut sides = self.state.sides.lock().expect("never poisoned").clone();
-        for (side, time) in sides.values_mut().flat_map(|sides| sides.iter_mut().zip(times)) {
+        let mut op_stats = self.state.op_stats.lock().expect("never poisoned").clone();
+        for (side, time) in op_stats.values_mut().flat_map(|op_stats| op_stats.iter_mut().zip(times)) {
             side.time = time.saturating_sub(side.longest);
         }
         let acked = self.state.acked.lock().expect("never poisoned").clone();
         // All tasks have ended, so this is the last reference.
         let state = Arc::into_inner(self.state).context("the load goes on")?;
         let errors = state.errors.into_inner().expect("never poisoned");
-        Ok(Report { during_fault, sides, acked, registers: state.registers, errors })
+        Ok(Report { during_fault, op_stats, acked, registers: state.registers, errors })
     }
 }
 
@@ -341,7 +342,7 @@ async fn append(client: Client, state: Arc<LoadState>, me: u64) -> anyhow::Resul
     let path = state.plan.path("log");
     let mut appender = client.appender(&path).await?;
     for n in (1..).take_while(|_| !state.stopped()) {
-        state.rest().await;
+        state.throttle().await;
         let operation = Operation::begin("appends");
         match appender.append(&record(me, n)).await {
             Ok(offset) => state.done(operation, Some(AckedOp::Record(me, n, offset))),
@@ -381,7 +382,7 @@ async fn put(client: &Client, state: &LoadState, n: u64) -> client::Result<()> {
 
 async fn small(client: Client, state: Arc<LoadState>) -> anyhow::Result<()> {
     for n in (0..).take_while(|_| !state.stopped()) {
-        state.rest().await;
+        state.throttle().await;
         let operation = Operation::begin("metadata");
         let path = state.plan.path(&format!("small-{n}"));
         match client.create_with(&path, &record(99, n)[..1024]).await {
@@ -396,7 +397,7 @@ async fn reads(client: Client, state: Arc<LoadState>) -> anyhow::Result<()> {
     let path = state.plan.path("read");
     let mut file = None;
     for n in (1u64..).take_while(|_| !state.stopped()) {
-        state.rest().await;
+        state.throttle().await;
         let operation = Operation::begin("reads");
         let at = n * 65536 % (READ_BYTES as u64 - 65536);
         let read = async {
@@ -440,7 +441,7 @@ async fn registers(client: Client, state: Arc<LoadState>, me: u64) -> anyhow::Re
                 Err(error) => check_error(&state, "open", error).map(|()| None)?,
             };
         }
-        tokio::time::sleep(REST.max(state.plan.pace)).await;
+        tokio::time::sleep(REGISTER_PAUSE.max(state.plan.pace)).await;
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Measures a cluster with very many chunks: how long clients wait when a chunkserver restarts or the leading
 //! master is killed, and how much memory a chunk takes.
 
-use super::crowd::{resident, servers};
+use super::crowd::{resident_bytes, servers};
 use super::faults::wait_until_repaired;
 use super::outcome::Outcome;
 use super::{Setup, kill_and_report, leader};
@@ -16,15 +16,15 @@ use std::time::{Duration, Instant};
 /// Number of files, with one chunk each.
 const FILES: u64 = 1_000_000;
 /// Number of files in each directory, and size of a file in bytes.
-const DIRECTORY: u64 = 10_000;
+const FILES_PER_DIRECTORY: u64 = 10_000;
 const FILE_BYTES: usize = 256;
 /// Number of clients that create the files.
-const MAKERS: u64 = 64;
+const CREATING_CLIENTS: u64 = 64;
 /// Time between two faults, and after the last one.
 const SETTLE: Duration = Duration::from_secs(5);
 
 fn path(n: u64) -> Vec<u8> {
-    format!("/many/{}/{n}", n / DIRECTORY).into_bytes()
+    format!("/many/{}/{n}", n / FILES_PER_DIRECTORY).into_bytes()
 }
 
 fn bytes(n: u64) -> Vec<u8> {
@@ -32,7 +32,7 @@ fn bytes(n: u64) -> Vec<u8> {
 }
 
 /// Runs `work` for the number of each file, with several clients.
-pub(super) async fn with_each<F>(
+pub(super) async fn for_each_file<F>(
     config: &Config,
     files: u64,
     clients: u64,
@@ -71,11 +71,15 @@ pub(super) async fn make_files(
         let (path, bytes) = what(n);
         Ok(client.create_with(&path, &bytes).await.map(drop)?)
     };
-    with_each(config, files, MAKERS, make).await
+    for_each_file(config, files, CREATING_CLIENTS, make).await
 }
 
 /// Creates files one after another until it is stopped. Returns the longest wait.
-pub(super) async fn creates(client: Client, stop: Arc<AtomicBool>, name: &str) -> anyhow::Result<Duration> {
+pub(super) async fn create_until_stopped(
+    client: Client,
+    stop: Arc<AtomicBool>,
+    name: &str,
+) -> anyhow::Result<Duration> {
     let mut longest = Duration::ZERO;
     for n in (1..).take_while(|_| !stop.load(Ordering::Relaxed)) {
         let operation = Operation::begin("metadata");
@@ -90,7 +94,7 @@ pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Resu
     let spec = Spec { chunkserver_extra: "segment_bytes = 268435456\n".into(), ..Spec::small(3, 3) };
     let (mut cluster, client) = setup.start(setup.home, &spec).await?;
     client.mkdir(b"/many", true, 0o755).await?;
-    for n in 0..FILES.div_ceil(DIRECTORY) {
+    for n in 0..FILES.div_ceil(FILES_PER_DIRECTORY) {
         client.mkdir(&format!("/many/{n}").into_bytes(), true, 0o755).await?;
     }
     let memory = memory_of(&cluster)?;
@@ -104,24 +108,24 @@ pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Resu
         outcome.notes.push(format!("{name}: {} MiB resident, {each} bytes a chunk", after >> 20));
     }
     for round in 0..setup.repeats {
-        one(&mut cluster, round, outcome).await?;
+        run_round(&mut cluster, round, outcome).await?;
     }
     cluster.stop_all()
 }
 
 fn memory_of(cluster: &Cluster) -> anyhow::Result<Vec<(String, u64)>> {
-    servers(cluster)?.into_iter().map(|(name, pid)| Ok((name, resident(pid)?))).collect()
+    servers(cluster)?.into_iter().map(|(name, pid)| Ok((name, resident_bytes(pid)?))).collect()
 }
 
 /// Creates files without a fault, during the restart of a chunkserver, and after the leading master was
 /// killed.
-async fn one(cluster: &mut Cluster, round: u32, outcome: &mut Outcome) -> anyhow::Result<()> {
+async fn run_round(cluster: &mut Cluster, round: u32, outcome: &mut Outcome) -> anyhow::Result<()> {
     let client = cluster.wait_until_healthy().await?;
     for dir in ["calm", "server", "leader"] {
         client.mkdir(&format!("/{dir}").into_bytes(), true, 0o755).await?;
         let stop = Arc::new(AtomicBool::new(false));
         let loader = Client::connect(cluster.client_config()?).await?;
-        let load = tokio::spawn(creates(loader, stop.clone(), dir));
+        let load = tokio::spawn(create_until_stopped(loader, stop.clone(), dir));
         tokio::time::sleep(SETTLE).await;
         match dir {
             "server" => {

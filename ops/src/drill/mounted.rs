@@ -38,7 +38,7 @@ const PROGRAMS: [WritePattern; 3] = [
 impl WritePattern {
     /// Whether a reader that opens the file sees what was synced. In the last chunk this holds at once, in
     /// others only after the writer has closed the file.
-    fn is_seen(&self) -> bool {
+    fn is_visible_to_readers(&self) -> bool {
         self.closes || self.blocks * (self.block as u64) < common::limits::CHUNK_BYTES_MAX
     }
 }
@@ -57,15 +57,15 @@ const AFTER: Duration = Duration::from_secs(4);
 /// Time limit for mounting.
 const MOUNTED_WITHIN: Duration = Duration::from_secs(10);
 
-const CALM: u8 = 0;
-const STRUCK: u8 = 1;
+const BEFORE_FAULT: u8 = 0;
+const AFTER_FAULT: u8 = 1;
 const OVER: u8 = 2;
 
 /// What a program measured: the number of blocks written, and its longest call before and after the fault.
 struct WriterResult {
     written: u64,
-    calm: Duration,
-    struck: Duration,
+    longest_before: Duration,
+    longest_after: Duration,
 }
 
 /// A mount of a cluster, in a process of its own.
@@ -90,7 +90,7 @@ impl DrillMount {
         command.arg("--die-with-parent").arg(std::process::id().to_string()).stdout(Stdio::null());
         let mut mount = DrillMount { process: command.spawn().context("start the mount")?, point };
         let began = Instant::now();
-        while !mount.stands()? {
+        while !mount.is_mounted()? {
             if let Some(status) = mount.process.try_wait()? {
                 bail!("the mount ended: {status}");
             }
@@ -109,7 +109,7 @@ impl DrillMount {
         crate::cluster::child_of(self.process.id()).unwrap_or(self.process.id())
     }
 
-    fn stands(&self) -> anyhow::Result<bool> {
+    fn is_mounted(&self) -> anyhow::Result<bool> {
         let mounts = std::fs::read_to_string("/proc/self/mounts")?;
         Ok(mounts.lines().any(|line| line.split(' ').nth(1) == self.point.to_str()))
     }
@@ -127,7 +127,7 @@ impl Drop for DrillMount {
         // If all went well, the process has already ended.
         let _ = self.process.kill();
         let _ = self.process.wait();
-        if self.stands().unwrap_or(false) {
+        if self.is_mounted().unwrap_or(false) {
             let _ = Command::new("umount").arg("-l").arg(&self.point).status();
         }
     }
@@ -149,7 +149,7 @@ fn write(
     progress: &Progress,
 ) -> anyhow::Result<WriterResult> {
     let mut file = File::create(path)?;
-    let mut seen = WriterResult { written: 0, calm: Duration::ZERO, struck: Duration::ZERO };
+    let mut seen = WriterResult { written: 0, longest_before: Duration::ZERO, longest_after: Duration::ZERO };
     let mut bytes = vec![];
     loop {
         let n = seen.written;
@@ -168,7 +168,7 @@ fn write(
         }
         seen.written += 1;
         let now = phase.load(Ordering::Relaxed);
-        let longest = if now == CALM { &mut seen.calm } else { &mut seen.struck };
+        let longest = if now == BEFORE_FAULT { &mut seen.longest_before } else { &mut seen.longest_after };
         *longest = operation.done().max(*longest);
         if now == OVER {
             file.sync_all()?;
@@ -178,7 +178,7 @@ fn write(
 }
 
 /// Opens the file repeatedly and reads one of the blocks that were synced last. Returns the number of reads.
-fn read_along(
+fn read_concurrently(
     path: &Path,
     program: &WritePattern,
     phase: &AtomicU8,
@@ -236,11 +236,12 @@ pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Resu
     // For 3 s after its start, a leader does not remove replicas of stores that have not registered yet.
     tokio::time::sleep(Duration::from_secs(3)).await;
     for round in 0..setup.repeats {
-        for (blow, kinds) in FAULTS {
+        for (fault, kinds) in FAULTS {
             let mount = DrillMount::new(setup.home, "mnt", &cluster, setup.binary, &[])?;
             let second = DrillMount::new(setup.home, "second", &cluster, setup.binary, &[])?;
-            let done = one(&mut cluster, &mount.point, &second.point, round, blow, kinds, outcome).await;
-            done.with_context(|| format!("round {round}: {blow}"))?;
+            let done =
+                run_round(&mut cluster, &mount.point, &second.point, round, fault, kinds, outcome).await;
+            done.with_context(|| format!("round {round}: {fault}"))?;
             mount.end()?;
             second.end()?;
         }
@@ -248,17 +249,17 @@ pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Resu
     cluster.stop_all()
 }
 
-async fn one(
+async fn run_round(
     cluster: &mut Cluster,
     point: &Path,
     second: &Path,
     round: u32,
-    blow: &str,
+    fault: &str,
     kinds: [&'static str; 3],
     outcome: &mut Outcome,
 ) -> anyhow::Result<()> {
-    let name = |program: &WritePattern| format!("{}-{blow}-{round}", program.name);
-    let phase = Arc::new(AtomicU8::new(CALM));
+    let name = |program: &WritePattern| format!("{}-{fault}-{round}", program.name);
+    let phase = Arc::new(AtomicU8::new(BEFORE_FAULT));
     let (mut running, mut reading) = (vec![], vec![]);
     for program in &PROGRAMS {
         let (path, along) = (point.join(name(program)), second.join(name(program)));
@@ -266,19 +267,20 @@ async fn one(
         let progress = Arc::new(Progress::default());
         let seen = progress.clone();
         running.push(tokio::task::spawn_blocking(move || write(&path, program, &ours, &seen)));
-        if program.is_seen() {
-            reading
-                .push(tokio::task::spawn_blocking(move || read_along(&along, program, &theirs, &progress)));
+        if program.is_visible_to_readers() {
+            reading.push(tokio::task::spawn_blocking(move || {
+                read_concurrently(&along, program, &theirs, &progress)
+            }));
         }
     }
     tokio::time::sleep(SETTLE).await;
     let client = cluster.wait_until_healthy().await?;
-    let victim = match blow {
+    let victim = match fault {
         "leader" => leader(&client).await?,
         _ => primary_of(cluster, &client, format!("/{}", name(&PROGRAMS[0])).as_bytes()).await?,
     };
-    phase.store(STRUCK, Ordering::Relaxed);
-    if blow == "server" {
+    phase.store(AFTER_FAULT, Ordering::Relaxed);
+    if fault == "server" {
         kill_and_report(cluster, &victim).await?
     } else {
         cluster.kill(&victim)?
@@ -289,9 +291,9 @@ async fn one(
         outcome.count("reads through a second mount", reader.await??);
     }
     for ((program, kind), seen) in PROGRAMS.iter().zip(kinds).zip(running) {
-        let WriterResult { written, calm, struck } = seen.await??;
-        outcome.add_wait_before_fault(kind, calm);
-        outcome.add_wait_after_fault(kind, struck);
+        let WriterResult { written, longest_before, longest_after } = seen.await??;
+        outcome.add_wait_before_fault(kind, longest_before);
+        outcome.add_wait_after_fault(kind, longest_after);
         outcome.count("writes acknowledged", written);
         let path = format!("/{}", name(program));
         outcome.count("blocks verified", verify(&client, path.as_bytes(), program, written).await?);

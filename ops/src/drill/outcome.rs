@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// The waits of one kind of operation.
 #[derive(Default)]
-pub(super) struct Gaps {
+pub(super) struct WaitStats {
     /// The longest wait before the fault.
     pub before: Duration,
     /// The longest wait after the fault, for each repeat.
@@ -22,7 +22,7 @@ pub(super) struct Gaps {
     during_fault: Vec<f64>,
 }
 
-impl Gaps {
+impl WaitStats {
     /// The highest rate before the fault and the lowest one after it, which is the worst case.
     fn rates(&self) -> Option<[f64; 2]> {
         let before = self.rates.iter().map(|rates| rates[0]).reduce(f64::max)?;
@@ -49,12 +49,12 @@ pub struct Outcome {
     pub(super) timeline: Timeline,
     /// The entries of the masters' event log during the drill.
     pub(super) events: Vec<Event>,
-    pub(super) gaps: BTreeMap<&'static str, Gaps>,
+    pub(super) gaps: BTreeMap<&'static str, WaitStats>,
     /// Time from the start of all servers until all stores had a lease.
     pub(super) recovery: Vec<Duration>,
     /// Time from the fault until every chunk had all its replicas again.
     pub(super) repair_times: Vec<Duration>,
-    facts: BTreeMap<&'static str, u64>,
+    counters: BTreeMap<&'static str, u64>,
     /// Further results as free text.
     pub(super) notes: Vec<String>,
 }
@@ -71,7 +71,7 @@ impl Outcome {
             gaps: BTreeMap::new(),
             recovery: vec![],
             repair_times: vec![],
-            facts: BTreeMap::new(),
+            counters: BTreeMap::new(),
             notes: vec![],
         }
     }
@@ -88,8 +88,8 @@ impl Outcome {
     }
 
     /// Adds the longest waits and the rates of one repeat, before the fault and after it.
-    pub(super) fn add_sides(&mut self, sides: BTreeMap<&'static str, [OpStats; 2]>) {
-        for (kind, [before, after]) in sides {
+    pub(super) fn add_op_stats(&mut self, op_stats: BTreeMap<&'static str, [OpStats; 2]>) {
+        for (kind, [before, after]) in op_stats {
             self.add_wait_before_fault(kind, before.longest);
             self.add_wait_after_fault(kind, after.longest);
             self.gaps.entry(kind).or_default().rates.push([before.per_s(), after.per_s()]);
@@ -102,7 +102,7 @@ impl Outcome {
     }
 
     pub(super) fn count(&mut self, what: &'static str, more: u64) {
-        *self.facts.entry(what).or_default() += more;
+        *self.counters.entry(what).or_default() += more;
     }
 
     /// Stops recording the timeline, and stores the drill's verdict.
@@ -121,7 +121,7 @@ impl Outcome {
         if let Some(why) = &self.failure {
             return why.clone();
         }
-        let errors = match self.facts.get(ERRORS) {
+        let errors = match self.counters.get(ERRORS) {
             Some(count) => format!(", but {count} operations ended with an error"),
             None if self.drill.errors_allowed() => String::new(),
             None => ", and no client saw an unexpected error".into(),
@@ -144,7 +144,7 @@ impl Outcome {
                 what
             }
         };
-        self.facts.iter().map(|(what, n)| format!("{n} {}", words(*what))).collect()
+        self.counters.iter().map(|(what, n)| format!("{n} {}", words(*what))).collect()
     }
 
     /// The results as text.
@@ -154,7 +154,7 @@ impl Outcome {
         let mut line = |words: String| {
             let _ = writeln!(text, "  {words}");
         };
-        let shown = |times: &[Duration]| match (times.len(), spread(times)) {
+        let shown = |times: &[Duration]| match (times.len(), percentiles_ms(times)) {
             (1, (.., only)) => format!("{only:>6} ms"),
             (_, (median, _, max)) => format!("{max:>6} ms, median {median} ms"),
         };
@@ -185,7 +185,7 @@ impl Outcome {
         let errors = if self.drill.errors_allowed() {
             "errors allowed".into()
         } else {
-            format!("errors {}", self.facts.get(ERRORS).unwrap_or(&0))
+            format!("errors {}", self.counters.get(ERRORS).unwrap_or(&0))
         };
         line(format!("{}; lost 0, duplicated 0, corrupt 0, {errors}", self.checks().join(", ")));
         text + &format!("passed: {}\n", self.reason())
@@ -193,8 +193,8 @@ impl Outcome {
 
     /// The results as one line of JSON.
     pub fn json(&self) -> String {
-        let of_kind = |gaps: &Gaps| {
-            let (p50, p99, max) = spread(&gaps.after);
+        let of_kind = |gaps: &WaitStats| {
+            let (p50, p99, max) = percentiles_ms(&gaps.after);
             let [most_before, least_after] = gaps.rates().map_or([None; 2], |rates| rates.map(Some));
             json!({"p50": p50, "p99": p99, "max": max, "before": gaps.before.as_millis() as u64,
                     "per_s_before_most": most_before, "per_s_after_least": least_after,
@@ -202,7 +202,7 @@ impl Outcome {
         };
         let gaps: BTreeMap<_, _> = self.gaps.iter().map(|(kind, gaps)| (*kind, of_kind(gaps))).collect();
         let spread_of = |times: &[Duration]| {
-            let (p50, p99, max) = spread(times);
+            let (p50, p99, max) = percentiles_ms(times);
             (!times.is_empty()).then(|| json!({"p50": p50, "p99": p99, "max": max}))
         };
         let ms = |time: Duration| time.as_millis() as u64;
@@ -213,7 +213,7 @@ impl Outcome {
         let damaged = self.failure.is_none().then_some(0);
         json!({
             "passed": self.failure.is_none(), "reason": self.reason(), "pauses": Vec::from_iter(pauses),
-            "drill": self.drill.name, "repeats": self.repeats, "gap_ms": gaps, "counts": self.facts,
+            "drill": self.drill.name, "repeats": self.repeats, "gap_ms": gaps, "counts": self.counters,
             "healthy_ms": spread_of(&self.recovery), "all_members_ms": spread_of(&self.repair_times),
             "notes": self.notes, "lost": damaged, "duplicated": damaged, "corrupt": damaged,
         })
@@ -227,7 +227,7 @@ pub(super) fn seconds(time: Duration) -> String {
 }
 
 /// Median, 99th percentile and maximum in milliseconds.
-pub(super) fn spread(times: &[Duration]) -> (u64, u64, u64) {
+pub(super) fn percentiles_ms(times: &[Duration]) -> (u64, u64, u64) {
     let mut sorted: Vec<u64> = times.iter().map(|t| t.as_millis() as u64).collect();
     sorted.sort_unstable();
     let at = |q: f64| {

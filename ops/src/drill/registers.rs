@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 /// Number of registers, which are blocks of the file.
 pub const REGISTERS: u64 = 4;
 /// Pause of a client between two operations, which keeps the history short.
-pub const REST: Duration = Duration::from_millis(2);
+pub const REGISTER_PAUSE: Duration = Duration::from_millis(2);
 
 /// The history of each register.
 pub struct Registers {

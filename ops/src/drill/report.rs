@@ -1,6 +1,6 @@
 //! The report of drills as one HTML file.
 
-use super::outcome::{Outcome, seconds, spread};
+use super::outcome::{Outcome, percentiles_ms, seconds};
 use crate::timeline::{MarkKind, PAUSE_MIN, SLOT};
 use common::wire::health::events::{Event, EventKind};
 use master::html::chart::{Chart, Line, Mark};
@@ -12,7 +12,7 @@ use std::time::Duration;
 /// Maximum number of points in a line of the chart.
 const POINTS_MAX: usize = 300;
 /// Minimum number of operations per point of the chart. Fewer would mostly show noise.
-const IN_A_POINT_MIN: usize = 40;
+const OPS_PER_POINT_MIN: usize = 40;
 /// Maximum number of rows in the table below the timeline.
 const ROWS_MAX: usize = 500;
 
@@ -34,10 +34,10 @@ pub fn report(outcomes: &[Outcome]) -> String {
             outcomes.len()
         ),
     };
-    html::report(&title, &html! { @for outcome in outcomes { (of_drill(outcome)) } })
+    html::report(&title, &html! { @for outcome in outcomes { (drill_section(outcome)) } })
 }
 
-fn of_drill(outcome: &Outcome) -> Markup {
+fn drill_section(outcome: &Outcome) -> Markup {
     let (rows, timeline) = (rows(outcome), &outcome.timeline);
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let about = [
@@ -125,7 +125,7 @@ fn chart(outcome: &Outcome, rows: &[Row]) -> Chart {
     let slots = counts.values().map(Vec::len).chain(last_mark).max().unwrap_or(1);
     let operations = counts.values().flatten().map(|count| *count as usize).sum::<usize>().max(1);
     let in_a_point =
-        slots.div_ceil(POINTS_MAX).max((IN_A_POINT_MIN * slots).div_ceil(operations).min(slots / 10));
+        slots.div_ceil(POINTS_MAX).max((OPS_PER_POINT_MIN * slots).div_ceil(operations).min(slots / 10));
     let (points, step) = (slots.div_ceil(in_a_point), SLOT * in_a_point as u32);
     let line = |(kind, counts): (&&str, &Vec<u32>)| {
         let rate = |slots: &[u32]| {
@@ -169,7 +169,7 @@ fn waits(outcome: &Outcome) -> Markup {
                     tr {
                         td { (kind) }
                         td.number { @if gaps.before.is_zero() { "–" } @else { (whole(gaps.before.as_millis() as u64)) " ms" } }
-                        td.number { (whole(spread(&gaps.after).2)) " ms" }
+                        td.number { (whole(percentiles_ms(&gaps.after).2)) " ms" }
                     }
                 }
             }

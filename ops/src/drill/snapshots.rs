@@ -5,7 +5,7 @@
 //! created and deleted.
 
 use super::faults::wait_until_repaired;
-use super::many::{creates, with_each};
+use super::many::{create_until_stopped, for_each_file};
 use super::outcome::Outcome;
 use super::{Setup, kill_and_report, leader};
 use crate::cluster::{Cluster, Spec};
@@ -18,19 +18,19 @@ use std::time::{Duration, Instant};
 
 /// Number of files in the tree, number of files in each directory, and size of a file in bytes.
 const FILES: u64 = 100_000;
-const DIRECTORY: u64 = 1000;
+const FILES_PER_DIRECTORY: u64 = 1000;
 const FILE_BYTES: usize = 300;
 /// Number of clients that work at the same time.
 const WORKERS: u64 = 32;
 /// Number of files that are overwritten while snapshots of them are taken.
 const REWRITTEN: u64 = 40;
 /// Number of consecutive snapshots taken of the files that are being overwritten.
-const IN_A_ROW: u64 = 20;
+const CONSECUTIVE_SNAPSHOTS: u64 = 20;
 /// Time limit until deleted data has left the disks.
 const GONE_WITHIN: Duration = Duration::from_secs(120);
 
 fn path(tree: &str, n: u64) -> Vec<u8> {
-    format!("{tree}/{}/{n}", n / DIRECTORY).into_bytes()
+    format!("{tree}/{}/{n}", n / FILES_PER_DIRECTORY).into_bytes()
 }
 
 fn bytes(n: u64) -> Vec<u8> {
@@ -39,7 +39,7 @@ fn bytes(n: u64) -> Vec<u8> {
 
 /// What happens to a file after the snapshot. Each change affects one in ten files.
 #[derive(Clone, Copy, PartialEq)]
-enum Fate {
+enum FileChange {
     Overwritten,
     Appended,
     Deleted,
@@ -47,43 +47,43 @@ enum Fate {
     Stays,
 }
 
-fn fate(n: u64) -> Fate {
+fn change_of(n: u64) -> FileChange {
     match n % 10 {
-        0 => Fate::Overwritten,
-        1 => Fate::Appended,
-        2 => Fate::Deleted,
-        3 => Fate::Moved,
-        _ => Fate::Stays,
+        0 => FileChange::Overwritten,
+        1 => FileChange::Appended,
+        2 => FileChange::Deleted,
+        3 => FileChange::Moved,
+        _ => FileChange::Stays,
     }
 }
 
 async fn fill(config: &Config, tree: &'static str) -> anyhow::Result<()> {
     let client = Client::connect(config.clone()).await?;
-    for n in 0..FILES.div_ceil(DIRECTORY) {
+    for n in 0..FILES.div_ceil(FILES_PER_DIRECTORY) {
         client.mkdir(&format!("{tree}/{n}").into_bytes(), true, 0o755).await?;
     }
-    with_each(config, FILES, WORKERS, move |client, n| async move {
+    for_each_file(config, FILES, WORKERS, move |client, n| async move {
         Ok(client.create_with(&path(tree, n), &bytes(n)).await?)
     })
     .await
 }
 
 async fn change(client: Client, n: u64) -> anyhow::Result<()> {
-    match fate(n) {
-        Fate::Overwritten => client.write_at(&path("/tree", n), 0, &bytes(n + FILES)).await?,
-        Fate::Appended => {
+    match change_of(n) {
+        FileChange::Overwritten => client.write_at(&path("/tree", n), 0, &bytes(n + FILES)).await?,
+        FileChange::Appended => {
             client.appender(&path("/tree", n)).await?.append(&bytes(n + FILES)).await?;
         }
-        Fate::Deleted => client.unlink(&path("/tree", n), false).await?,
-        Fate::Moved => {
+        FileChange::Deleted => client.unlink(&path("/tree", n), false).await?,
+        FileChange::Moved => {
             client.rename(&path("/tree", n), &format!("/moved/{n}").into_bytes(), false).await?;
         }
-        Fate::Stays => {}
+        FileChange::Stays => {}
     }
     Ok(())
 }
 
-async fn holds(client: &Client, path: &[u8], wanted: &[u8]) -> anyhow::Result<()> {
+async fn check_content(client: &Client, path: &[u8], wanted: &[u8]) -> anyhow::Result<()> {
     let shown = || String::from_utf8_lossy(path).into_owned();
     let file = client.open(path).await.with_context(shown)?;
     if file.len() != wanted.len() as u64 || file.read_at(0, u64::MAX).await? != wanted {
@@ -94,14 +94,14 @@ async fn holds(client: &Client, path: &[u8], wanted: &[u8]) -> anyhow::Result<()
 
 /// Checks that the file in the snapshot is unchanged, and that the live one has the new state.
 async fn verify(client: Client, n: u64) -> anyhow::Result<()> {
-    holds(&client, &path("/tree/.snapshot/before", n), &bytes(n)).await?;
+    check_content(&client, &path("/tree/.snapshot/before", n), &bytes(n)).await?;
     let live = path("/tree", n);
-    match fate(n) {
-        Fate::Overwritten => holds(&client, &live, &bytes(n + FILES)).await,
-        Fate::Appended => holds(&client, &live, &[bytes(n), bytes(n + FILES)].concat()).await,
-        Fate::Moved => holds(&client, &format!("/moved/{n}").into_bytes(), &bytes(n)).await,
-        Fate::Stays => holds(&client, &live, &bytes(n)).await,
-        Fate::Deleted => match client.lookup(&live).await {
+    match change_of(n) {
+        FileChange::Overwritten => check_content(&client, &live, &bytes(n + FILES)).await,
+        FileChange::Appended => check_content(&client, &live, &[bytes(n), bytes(n + FILES)].concat()).await,
+        FileChange::Moved => check_content(&client, &format!("/moved/{n}").into_bytes(), &bytes(n)).await,
+        FileChange::Stays => check_content(&client, &live, &bytes(n)).await,
+        FileChange::Deleted => match client.lookup(&live).await {
             Err(_) => Ok(()),
             Ok(_) => bail!("a deleted file is there"),
         },
@@ -127,7 +127,7 @@ async fn rewrites(client: Client, stop: Arc<AtomicBool>) -> anyhow::Result<Durat
         longest = longest.max(operation.done());
     }
     for last in n.saturating_sub(REWRITTEN) + 1..=n {
-        holds(&client, &path(last), &bytes(last)).await?;
+        check_content(&client, &path(last), &bytes(last)).await?;
     }
     Ok(longest)
 }
@@ -137,7 +137,7 @@ async fn used(client: &Client) -> anyhow::Result<u64> {
 }
 
 /// Waits until the disks contain at most this much data. Returns how long that took.
-async fn gone(client: &Client, limit: u64) -> anyhow::Result<Duration> {
+async fn wait_until_freed(client: &Client, limit: u64) -> anyhow::Result<Duration> {
     let began = Instant::now();
     loop {
         let now = used(client).await?;
@@ -155,12 +155,12 @@ const MIB: u64 = 1 << 20;
 pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Result<()> {
     let (mut cluster, _) = setup.start(setup.home, &Spec::small(3, 4)).await?;
     for round in 0..setup.repeats {
-        one(&mut cluster, outcome).await.with_context(|| format!("round {round}"))?;
+        run_round(&mut cluster, outcome).await.with_context(|| format!("round {round}"))?;
     }
     cluster.stop_all()
 }
 
-async fn one(cluster: &mut Cluster, outcome: &mut Outcome) -> anyhow::Result<()> {
+async fn run_round(cluster: &mut Cluster, outcome: &mut Outcome) -> anyhow::Result<()> {
     let client = cluster.wait_until_healthy().await?;
     let config = cluster.client_config()?;
     for dir in ["/tree", "/moved", "/creates", "/writes"] {
@@ -171,7 +171,8 @@ async fn one(cluster: &mut Cluster, outcome: &mut Outcome) -> anyhow::Result<()>
     let full = used(&client).await?;
 
     let stop = Arc::new(AtomicBool::new(false));
-    let load = tokio::spawn(creates(Client::connect(config.clone()).await?, stop.clone(), "creates"));
+    let load =
+        tokio::spawn(create_until_stopped(Client::connect(config.clone()).await?, stop.clone(), "creates"));
     tokio::time::sleep(Duration::from_millis(500)).await;
     let began = Instant::now();
     client.take_snapshot(b"/tree", b"before").await?;
@@ -183,18 +184,18 @@ async fn one(cluster: &mut Cluster, outcome: &mut Outcome) -> anyhow::Result<()>
     // A snapshot may come between the creation of a chunk and its first write, or between any two writes.
     let stop = Arc::new(AtomicBool::new(false));
     let load = tokio::spawn(rewrites(Client::connect(config.clone()).await?, stop.clone()));
-    for n in 0..IN_A_ROW {
+    for n in 0..CONSECUTIVE_SNAPSHOTS {
         client.take_snapshot(b"/writes", format!("s{n}").as_bytes()).await?;
     }
     stop.store(true, Ordering::Relaxed);
     outcome.add_wait_after_fault("small writes, snapshots in a row", load.await??);
-    for n in 0..IN_A_ROW {
+    for n in 0..CONSECUTIVE_SNAPSHOTS {
         client.delete_snapshot(b"/writes", format!("s{n}").as_bytes()).await?;
     }
 
     let changing = tokio::spawn({
         let config = config.clone();
-        async move { with_each(&config, FILES, WORKERS, change).await }
+        async move { for_each_file(&config, FILES, WORKERS, change).await }
     });
     tokio::time::sleep(Duration::from_millis(1500)).await;
     kill_and_report(cluster, "cs2").await?;
@@ -205,7 +206,7 @@ async fn one(cluster: &mut Cluster, outcome: &mut Outcome) -> anyhow::Result<()>
     changing.await?.context("change the tree")?;
     wait_until_repaired(&client).await?;
     let changed = used(&client).await?;
-    with_each(&config, FILES, WORKERS, verify).await.context("verify the snapshot")?;
+    for_each_file(&config, FILES, WORKERS, verify).await.context("verify the snapshot")?;
     outcome.count("files verified, in the snapshot and out of it", FILES);
 
     client.delete_snapshot(b"/tree", b"before").await?;
@@ -213,7 +214,7 @@ async fn one(cluster: &mut Cluster, outcome: &mut Outcome) -> anyhow::Result<()>
         client.unlink(dir.as_bytes(), true).await?;
     }
     client.empty_trash().await?;
-    let emptied = gone(&client, at_first).await.context("after the snapshot was deleted")?;
+    let emptied = wait_until_freed(&client, at_first).await.context("after the snapshot was deleted")?;
     outcome.notes.push(format!(
         "snapshot of {FILES} files taken after {} ms; on the disks {} MiB at first, {} with the tree, {} with the snapshot and the changed tree, and as at first {} s after all was deleted",
         took.as_millis(),
@@ -223,13 +224,13 @@ async fn one(cluster: &mut Cluster, outcome: &mut Outcome) -> anyhow::Result<()>
         emptied.as_secs()
     ));
     fill(&config, "/storm").await.context("storm")?;
-    with_each(&config, FILES, WORKERS, |client, n| async move {
+    for_each_file(&config, FILES, WORKERS, |client, n| async move {
         Ok(client.unlink(&path("/storm", n), false).await?)
     })
     .await?;
     client.unlink(b"/storm", true).await?;
     client.empty_trash().await?;
-    let emptied = gone(&client, at_first).await.context("after the storm")?;
+    let emptied = wait_until_freed(&client, at_first).await.context("after the storm")?;
     let (chunks, files) = client.status().await.map(|s| (s.chunks, s.files))?;
     outcome.notes.push(format!(
         "{FILES} files created and deleted again: the disks are as before after {} s; {chunks} chunks, {files} names left",

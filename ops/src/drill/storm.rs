@@ -62,13 +62,13 @@ pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Resu
             primaries_killed += 1;
         }
     }
-    let mut told = vec![];
+    let mut results = vec![];
     for task in tasks {
-        told.push(task.await??);
+        results.push(task.await??);
     }
     let took = began.elapsed();
-    told.iter().for_each(|(_, longest)| outcome.add_wait_after_fault("appends", *longest));
-    let acked = verify(&cluster.wait_until_healthy().await?, &told).await?;
+    results.iter().for_each(|(_, longest)| outcome.add_wait_after_fault("appends", *longest));
+    let acked = verify(&cluster.wait_until_healthy().await?, &results).await?;
     cluster.stop_all()?;
     outcome.count("records acknowledged, each found once and nothing else", acked);
     outcome.count("primaries killed", primaries_killed);
@@ -104,7 +104,7 @@ async fn kill_primary(cluster: &mut Cluster, client: &Client) -> anyhow::Result<
 
 /// Reads the whole file, and checks that each record exists once, at the offset that was acknowledged.
 /// Returns the number of records.
-async fn verify(client: &Client, told: &[ClientResult]) -> anyhow::Result<u64> {
+async fn verify(client: &Client, results: &[ClientResult]) -> anyhow::Result<u64> {
     let file = client.open(LOG).await?;
     let mut found: BTreeMap<(u64, u64), u64> = BTreeMap::new();
     let mut at = 0;
@@ -122,7 +122,7 @@ async fn verify(client: &Client, told: &[ClientResult]) -> anyhow::Result<u64> {
         }
         at += bytes.len() as u64;
     }
-    for (me, (offsets, _)) in told.iter().enumerate() {
+    for (me, (offsets, _)) in results.iter().enumerate() {
         for (n, offset) in offsets.iter().enumerate() {
             let lies = found.remove(&(me as u64, n as u64));
             if lies != Some(*offset) {
@@ -133,5 +133,5 @@ async fn verify(client: &Client, told: &[ClientResult]) -> anyhow::Result<u64> {
     if let Some((key, offset)) = found.first_key_value() {
         bail!("record {key:?} at {offset}: nobody was told of it, and no client saw an error");
     }
-    Ok(told.iter().map(|(offsets, _)| offsets.len() as u64).sum())
+    Ok(results.iter().map(|(offsets, _)| offsets.len() as u64).sum())
 }

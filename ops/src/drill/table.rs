@@ -1,6 +1,6 @@
 //! The results of drills as a table in a CSV or Markdown file.
 
-use super::outcome::{Outcome, spread};
+use super::outcome::{Outcome, percentiles_ms};
 use super::{DRILLS, Drill};
 use anyhow::Context;
 use std::path::Path;
@@ -11,14 +11,14 @@ impl Outcome {
         if self.gaps.is_empty() && self.repair_times.is_empty() {
             return None;
         }
-        let cell = |kind: &str| match self.gaps.get(kind).map(|gaps| spread(&gaps.after)) {
+        let cell = |kind: &str| match self.gaps.get(kind).map(|gaps| percentiles_ms(&gaps.after)) {
             Some((p50, _, max)) => format!("{p50} / {max}"),
             None => "-".into(),
         };
         let columns: Vec<String> = COLUMNS.iter().map(|kind| cell(kind)).collect();
         let whole = match self.repair_times.is_empty() {
             true => "-".into(),
-            false => format!("{:.1}", f64::from(spread(&self.repair_times).2 as u32) / 1e3),
+            false => format!("{:.1}", f64::from(percentiles_ms(&self.repair_times).2 as u32) / 1e3),
         };
         let others = self.gaps.keys().filter(|kind| !COLUMNS.contains(kind));
         let others: Vec<String> = others.map(|kind| format!("{kind}: {}", cell(kind))).collect();

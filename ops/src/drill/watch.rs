@@ -34,7 +34,7 @@ pub struct Watch<'a> {
     /// How long the load runs, unless a signal ends it earlier.
     pub time: Duration,
     /// Callback for each progress line, with its kind and text.
-    pub tell: &'a dyn Fn(&str, &str),
+    pub on_progress: &'a dyn Fn(&str, &str),
 }
 
 impl Watch<'_> {
@@ -61,7 +61,7 @@ impl Watch<'_> {
             is_strict: false,
         };
         let mut query = EventQuery { last: Some(0), ..EventQuery::default() };
-        self.tell_of_events(&client, &mut query, &mut vec![]).await;
+        self.report_events(&client, &mut query, &mut vec![]).await;
         timeline::begin();
         let load = match Load::start(self.config.clone(), plan.clone()).await {
             Ok(load) => load,
@@ -69,13 +69,13 @@ impl Watch<'_> {
                 if let Err(left) = remove(&client, &plan.dir, &home).await
                     && left.code() != Some(client::Code::NotFound)
                 {
-                    (self.tell)("load", &format!("{} could not be removed: {left}", printable(&home)));
+                    (self.on_progress)("load", &format!("{} could not be removed: {left}", printable(&home)));
                 }
                 return Err(error.context(format!("begin the load in {}", printable(&home))));
             }
         };
         let (place, time) = (printable(&home), self.time.as_secs());
-        (self.tell)(
+        (self.on_progress)(
             "load",
             &format!("runs in {place} for {time} s, or until Ctrl-C; cause the failures now"),
         );
@@ -87,7 +87,7 @@ impl Watch<'_> {
                 () = load.until_failed() => "after a wrong result",
             };
             outcome.notes.push(format!("the load ended {why}"));
-            (self.tell)(
+            (self.on_progress)(
                 "load",
                 &format!("ends {why}; verifying all that was acknowledged, unless Ctrl-C follows"),
             );
@@ -99,11 +99,11 @@ impl Watch<'_> {
         };
         let verified = tokio::select! {
             verified = course => verified,
-            never = self.tell_of_pauses() => match never {},
+            never = self.report_pauses() => match never {},
             never = self.follow_events(&client, &mut query, &mut events) => match never {},
         };
         if verified.is_ok() {
-            self.tell_of_events(&client, &mut query, &mut events).await;
+            self.report_events(&client, &mut query, &mut events).await;
             if let Err(error) = remove(&client, &plan.dir, &home).await {
                 outcome.notes.push(format!("{place} could not be removed: {error}"));
             }
@@ -112,13 +112,13 @@ impl Watch<'_> {
         Ok(outcome.finish(verified.map_err(|error| anyhow!("{error:#}; the files are left in {place}"))))
     }
 
-    async fn tell_of_pauses(&self) -> Infallible {
-        let (mut told_until, mut is_paused) = (Duration::ZERO, false);
+    async fn report_pauses(&self) -> Infallible {
+        let (mut reported_until, mut is_paused) = (Duration::ZERO, false);
         loop {
             tokio::time::sleep(PAUSES_EVERY).await;
-            let (waiting, ended) = timeline::look(told_until);
+            let (waiting, ended) = timeline::stalls_and_pauses(reported_until);
             if !waiting.is_empty() && !is_paused {
-                (self.tell)(
+                (self.on_progress)(
                     "pause",
                     &format!("operations wait: {}", Vec::from_iter(waiting.iter().copied()).join(", ")),
                 );
@@ -126,8 +126,11 @@ impl Watch<'_> {
             is_paused = !waiting.is_empty();
             for pause in ended.into_iter().filter(|_| !is_paused) {
                 let kinds = Vec::from_iter(pause.kinds).join(", ");
-                (self.tell)("pause", &format!("ended after {}: {kinds}", seconds(pause.to - pause.from)));
-                told_until = pause.to;
+                (self.on_progress)(
+                    "pause",
+                    &format!("ended after {}: {kinds}", seconds(pause.to - pause.from)),
+                );
+                reported_until = pause.to;
             }
         }
     }
@@ -140,16 +143,18 @@ impl Watch<'_> {
     ) -> Infallible {
         loop {
             tokio::time::sleep(EVENTS_EVERY).await;
-            self.tell_of_events(client, query, all).await;
+            self.report_events(client, query, all).await;
         }
     }
 
     /// Fetches and reports new events. Errors are ignored: the next call retries, and the verdict does not
     /// depend on events.
-    async fn tell_of_events(&self, client: &Client, query: &mut EventQuery, all: &mut Vec<Event>) {
+    async fn report_events(&self, client: &Client, query: &mut EventQuery, all: &mut Vec<Event>) {
         let Ok(page) = client.events(*query).await else { return };
         *query = EventQuery { after: page.until, ..EventQuery::default() };
-        page.events.iter().for_each(|event| (self.tell)(event.note.kind.text(), &event.note.to_string()));
+        page.events
+            .iter()
+            .for_each(|event| (self.on_progress)(event.note.kind.text(), &event.note.to_string()));
         all.extend(page.events);
     }
 
@@ -182,7 +187,7 @@ impl Watch<'_> {
             if Instant::now() > end {
                 return Err(error.context("not verified, because the cluster does not answer"));
             }
-            (self.tell)("load", &format!("cannot be verified yet; bring all servers back: {error}"));
+            (self.on_progress)("load", &format!("cannot be verified yet; bring all servers back: {error}"));
             tokio::time::sleep(EVENTS_EVERY).await;
         }
     }

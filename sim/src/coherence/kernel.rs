@@ -22,7 +22,7 @@ pub struct Inode {
     pub attr: Option<Attr>,
     pub until: Time,
     /// Sequence number of the last invalidation. Replies to earlier requests are ignored.
-    pub dropped: u64,
+    pub invalidated_at: u64,
 }
 
 /// The lock of a directory. It is granted in the order of requests.
@@ -50,7 +50,7 @@ impl Kernel {
                 return true;
             }
             if until < Time::NEVER {
-                world.blocked.set(world.tasks.now());
+                world.last_blocked_at.set(world.tasks.now());
             }
             if world.tasks.now() >= until {
                 let mut locks = self.locks.borrow_mut();
@@ -87,19 +87,19 @@ impl Kernel {
     }
 
     /// Caches attributes, unless they were invalidated after the sequence number `requested`.
-    pub fn learn(&self, attr: &Attr, until: Time, requested: u64) {
+    pub fn cache_attr(&self, attr: &Attr, until: Time, requested: u64) {
         let mut inodes = self.inodes.borrow_mut();
         let inode = inodes.entry(attr.file).or_default();
-        if inode.dropped <= requested {
+        if inode.invalidated_at <= requested {
             (inode.attr, inode.until) = (Some(attr.clone()), until);
         }
     }
 
     /// Invalidates attributes. Returns whether the kernel knows the inode.
-    pub fn drop_attr(&self, world: &World, inode: FileId) -> bool {
+    pub fn invalidate_attr(&self, world: &World, inode: FileId) -> bool {
         let mut inodes = self.inodes.borrow_mut();
         let Some(known) = inodes.get_mut(&inode) else { return false };
-        (known.until, known.dropped) = (Time(0), world.tasks.number());
+        (known.until, known.invalidated_at) = (Time(0), world.tasks.number());
         true
     }
 }

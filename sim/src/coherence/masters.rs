@@ -20,7 +20,7 @@ const READ_LEASE: Span = Span::from_ms(ELECTION_MS_MAX / 2);
 /// After this time, the outcome of a change is unknown.
 const PROPOSAL_LIMIT: Span = Span::from_ms(1000);
 /// Followers elect nobody for this long, even with a clock that is too fast.
-const NO_VOTES: Span = Span::from_ms(ELECTION_MS_MAX * 100 / (100 + DRIFT_PERCENT));
+const ELECTION_DELAY: Span = Span::from_ms(ELECTION_MS_MAX * 100 / (100 + DRIFT_PERCENT));
 
 /// The reply to an applied log entry, and the entry's position.
 type Answer = Rc<RefCell<Option<(MasterReply, usize)>>>;
@@ -30,7 +30,7 @@ struct Entry {
     command: Command,
     change: u64,
     answer: Answer,
-    asks: TaskId,
+    requester: TaskId,
 }
 
 pub struct Masters {
@@ -39,7 +39,7 @@ pub struct Masters {
     bounds: CacheBounds,
     term: u64,
     /// When the leader lost its quorum.
-    lost: Option<Time>,
+    quorum_lost_at: Option<Time>,
     is_dead: bool,
     log: VecDeque<Entry>,
     /// Long polls that wait for invalidations. The tasks in `changes` wait for mounts to acknowledge them.
@@ -54,7 +54,7 @@ impl Masters {
             caches: CacheLeases::new(1, bounds),
             bounds,
             term: 1,
-            lost: None,
+            quorum_lost_at: None,
             is_dead: false,
             log: VecDeque::new(),
             polls: vec![],
@@ -65,25 +65,26 @@ impl Masters {
     /// When the leader sent the last heartbeat that a majority has acknowledged.
     fn acked(&self, now: Time) -> Time {
         let interval = Span::from_ms(RAFT_HEARTBEAT_MS).0;
-        let heard = self.lost.map_or(now, |lost| lost.min(now)) - Span::from_ms(2);
+        let heard =
+            self.quorum_lost_at.map_or(now, |quorum_lost_at| quorum_lost_at.min(now)) - Span::from_ms(2);
         Time(heard.0 / interval * interval)
     }
 
     /// The term, if the leader may answer.
-    fn serves(&self, now: Time) -> Option<u64> {
+    fn serving_term(&self, now: Time) -> Option<u64> {
         (!self.is_dead && now.since(self.acked(now)) < READ_LEASE).then_some(self.term)
     }
 }
 
 /// The answer to a change of names or attributes.
-pub struct Changed {
+pub struct ChangeReply {
     pub reply: MasterReply,
     pub seen: ChangeSeen,
     pub read_ns: u64,
 }
 
 /// The reply to a lookup: the inode if it exists, and the masters' time of the read.
-pub struct Looked {
+pub struct LookupReply {
     pub known: Option<Known>,
     pub read_ns: u64,
     pub may: MayCache,
@@ -103,46 +104,50 @@ impl World {
     // --- answers ---------------------------------------------------------------------------------
 
     /// Answers a lookup, after waiting for any conflicting delegation to be returned.
-    pub async fn look(self: Rc<Self>, lease: Option<CacheLease>, path: Vec<u8>) -> Option<Looked> {
+    pub async fn serve_lookup(
+        self: Rc<Self>,
+        lease: Option<CacheLease>,
+        path: Vec<u8>,
+    ) -> Option<LookupReply> {
         let request = MasterRequest::Lookup { path: path.clone() };
         while self.masters.borrow().state.delegation_conflict(Asker::Other, &request).is_some() {
             self.tasks.sleep_ms(2).await;
         }
         let now = self.tasks.now();
         let masters = &mut *self.masters.borrow_mut();
-        masters.serves(now)?;
+        masters.serving_term(now)?;
         let found = masters.state.cacheable(&path)?;
         let may = masters.caches.may_cache(now, lease, &masters.state, &found);
         let (attr, read_ns) = (masters.state.stat(&path).ok(), masters.state.clock_ns());
-        self.note(|| {
+        self.add_trace(|| {
             let (path, inode) = (String::from_utf8_lossy(&path), attr.as_ref().map(|attr| attr.file));
             format!("masters: {path} is {inode:?}, {may:?} under {:?}", lease.map(|lease| lease.number))
         });
         let known = attr.map(|attr| Known { attr, chunk: None, lacks_xattrs: false, read_ns });
-        Some(Looked { known, read_ns, may })
+        Some(LookupReply { known, read_ns, may })
     }
 
     /// Answers a message about the cache of a mount.
-    pub async fn cache(self: Rc<Self>, request: CacheRequest) -> Option<CacheReply> {
+    pub async fn serve_cache_request(self: Rc<Self>, request: CacheRequest) -> Option<CacheReply> {
         let arrived = self.tasks.now();
         let poll = match request {
             CacheRequest::Begin(begin) => {
                 let masters = &mut *self.masters.borrow_mut();
-                masters.serves(arrived)?;
+                masters.serving_term(arrived)?;
                 let acked = masters.acked(arrived);
                 return Some(masters.caches.begin(arrived, acked, &masters.state, None, &begin));
             }
             CacheRequest::Poll(poll) => poll,
         };
         let until = arrived + Span::from_ms(CACHE_POLL_MS);
-        let term = self.masters.borrow().serves(arrived)?;
+        let term = self.masters.borrow().serving_term(arrived)?;
         self.masters.borrow_mut().caches.on_poll(arrived, &poll);
         self.wake_changes();
         loop {
             let now = self.tasks.now();
             {
                 let masters = &mut *self.masters.borrow_mut();
-                if masters.serves(now)? != term {
+                if masters.serving_term(now)? != term {
                     return None;
                 }
                 let times = (arrived, now, masters.acked(now));
@@ -165,9 +170,9 @@ impl World {
         request: RequestId,
         lowest: u64,
         mutation: Mutation,
-    ) -> Option<Changed> {
+    ) -> Option<ChangeReply> {
         let began = self.tasks.now();
-        let term = self.masters.borrow().serves(began)?;
+        let term = self.masters.borrow().serving_term(began)?;
         let number = self.masters.borrow_mut().caches.begin_change(by);
         let command = Command::Mutate { request, lowest, mutation: mutation.clone() };
         let mut was_healthy = true;
@@ -178,11 +183,11 @@ impl World {
                 if masters.term != term {
                     return None;
                 }
-                if masters.serves(now).is_none() {
+                if masters.serving_term(now).is_none() {
                     masters.caches.end_change(term, number);
                     return None;
                 }
-                was_healthy &= masters.lost.is_none();
+                was_healthy &= masters.quorum_lost_at.is_none();
                 let concerned = match masters.state.is_answered(request) {
                     true => vec![],
                     false => masters.state.places(&mutation),
@@ -201,8 +206,13 @@ impl World {
         };
         let was_answered = self.masters.borrow().state.is_answered(request);
         let answer: Answer = Rc::default();
-        let entry =
-            Entry { request, command, change: number, answer: answer.clone(), asks: self.tasks.current() };
+        let entry = Entry {
+            request,
+            command,
+            change: number,
+            answer: answer.clone(),
+            requester: self.tasks.current(),
+        };
         self.masters.borrow_mut().log.push_back(entry);
         let until = self.tasks.now() + PROPOSAL_LIMIT;
         while answer.borrow().is_none() && self.tasks.now() < until {
@@ -214,7 +224,7 @@ impl World {
         self.tasks.sleep(Span(self.tasks.random(0..late))).await;
         let now = self.tasks.now();
         let masters = &mut *self.masters.borrow_mut();
-        if masters.serves(now)? != term {
+        if masters.serving_term(now)? != term {
             return None;
         }
         let seen = match concerned {
@@ -226,14 +236,14 @@ impl World {
             }
             _ => ChangeSeen::default(),
         };
-        Some(Changed { reply, seen, read_ns: masters.state.clock_ns() })
+        Some(ChangeReply { reply, seen, read_ns: masters.state.clock_ns() })
     }
 
     /// Checks that no change waits much longer than a lease. Without faults, only an invalidation that is
     /// blocked on a directory lock may delay a change.
     fn check_wait(&self, waited: Span, began: Time, was_healthy: bool) {
         assert!(!was_healthy || waited < Span::from_ms(900), "a change waits for {waited}");
-        let is_excused = !self.plan.is_calm || self.blocked.get() > began;
+        let is_excused = !self.plan.is_fault_free || self.last_blocked_at.get() > began;
         assert!(
             is_excused || waited < Span::from_ms(100),
             "a change waits for {waited} although nothing fails"
@@ -244,7 +254,7 @@ impl World {
     pub async fn write_log(self: Rc<Self>) {
         loop {
             self.tasks.sleep(Span(self.tasks.random(20_000..500_000))).await;
-            let has_majority = self.masters.borrow().lost.is_none();
+            let has_majority = self.masters.borrow().quorum_lost_at.is_none();
             // Entries are written in batches.
             for _ in 0..self.tasks.random(1..4) {
                 if has_majority {
@@ -256,14 +266,14 @@ impl World {
 
     fn apply_next(&self) {
         let next = self.masters.borrow_mut().log.pop_front();
-        let Some(Entry { request, command, change, answer, asks }) = next else { return };
+        let Some(Entry { request, command, change, answer, requester }) = next else { return };
         let (reply, position) = self.apply(request, command);
         {
             let masters = &mut *self.masters.borrow_mut();
             masters.caches.end_change(masters.term, change);
         }
         *answer.borrow_mut() = Some((reply, position));
-        self.tasks.wake(asks);
+        self.tasks.wake(requester);
         self.wake_changes();
     }
 
@@ -285,7 +295,7 @@ impl World {
         let position = states.len() - 1;
         if is_first {
             self.positions.borrow_mut().insert(request, position);
-            self.note(|| {
+            self.add_trace(|| {
                 let Command::Mutate { mutation, .. } = &entry.command else { return String::new() };
                 let is_refused = matches!(reply, MasterReply::Refused { .. });
                 let by = request.client.0;
@@ -306,8 +316,8 @@ impl World {
             masters.term += 1;
             masters.log.clear();
             masters.caches = CacheLeases::new(masters.term, masters.bounds);
-            (masters.lost, masters.is_dead) = (None, false);
-            self.note(|| format!("leader of term {}", masters.term));
+            (masters.quorum_lost_at, masters.is_dead) = (None, false);
+            self.add_trace(|| format!("leader of term {}", masters.term));
         }
         self.wake_changes();
         self.wake_polls();
@@ -318,9 +328,9 @@ impl World {
         let now = self.tasks.now();
         let votes_from = {
             let masters = &mut *self.masters.borrow_mut();
-            (masters.lost, masters.is_dead) = (Some(now), self.tasks.chance(0.5));
-            self.note(|| format!("the leader is gone, dead: {}", masters.is_dead));
-            masters.acked(now) + NO_VOTES
+            (masters.quorum_lost_at, masters.is_dead) = (Some(now), self.tasks.chance(0.5));
+            self.add_trace(|| format!("the leader is gone, dead: {}", masters.is_dead));
+            masters.acked(now) + ELECTION_DELAY
         };
         self.tasks.sleep(votes_from.since(now)).await;
         self.tasks.sleep_ms(self.tasks.random(0..3) * self.tasks.random(0..150)).await;
@@ -329,16 +339,16 @@ impl World {
 
     /// The leader loses its quorum for a while, without an election.
     pub async fn lose_majority(&self) {
-        self.masters.borrow_mut().lost = Some(self.tasks.now());
-        self.note(|| "no majority".into());
+        self.masters.borrow_mut().quorum_lost_at = Some(self.tasks.now());
+        self.add_trace(|| "no majority".into());
         self.tasks.sleep_ms(self.tasks.random(20..900)).await;
-        self.masters.borrow_mut().lost = None;
-        self.note(|| "a majority again".into());
+        self.masters.borrow_mut().quorum_lost_at = None;
+        self.add_trace(|| "a majority again".into());
     }
 
     /// The leader offers leadership to another master, which does not wait for votes.
     pub async fn hand_over(&self) {
-        self.note(|| "leadership will be offered".into());
+        self.add_trace(|| "leadership will be offered".into());
         loop {
             let wait = self.masters.borrow_mut().caches.hand_over(self.tasks.now());
             let Some(until) = wait else { break };

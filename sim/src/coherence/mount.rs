@@ -3,7 +3,7 @@
 
 use super::World;
 use super::kernel::Kernel;
-use super::masters::Looked;
+use super::masters::LookupReply;
 use crate::write_behind::scheduler::Process;
 use client_core::RequestCounter;
 use client_core::names::{KernelDrop, KernelTimes, Known, Leads, NameIn, Names};
@@ -18,13 +18,13 @@ use std::future::Future;
 use std::rc::Rc;
 
 /// A request that has no answer after this time is sent again.
-const ATTEMPT: Span = Span::from_ms(1200);
+const ATTEMPT_TIMEOUT: Span = Span::from_ms(1200);
 /// Timeout for one attempt of a cache lease request.
-const POLL_ATTEMPT: Span = Span::from_ms(250);
+const POLL_TIMEOUT: Span = Span::from_ms(250);
 /// A change is given up after this time.
 const CHANGE_LIMIT: Span = Span::from_ms(3000);
 /// If a reply takes longer than this to reach the kernel, the mount invalidates the reply's entries.
-const LATE: Span = Span::from_ms(25);
+const DELIVERY_LIMIT: Span = Span::from_ms(25);
 /// The initial value of each machine's clock.
 const BOOT_NS: u64 = 60_000_000_000;
 
@@ -42,7 +42,7 @@ pub struct Mount {
 
 /// How the kernel updates its dentry cache after a change.
 #[derive(Clone, Debug)]
-pub enum Then {
+pub enum DentryUpdate {
     Nothing,
     /// The kernel adds the new name.
     Adds(NameIn),
@@ -74,18 +74,18 @@ impl Mount {
     }
 
     /// Converts a time of this machine's clock to simulation time.
-    fn real(&self, time: Time) -> Time {
+    fn to_simulation_time(&self, time: Time) -> Time {
         Time(time.0.saturating_sub(BOOT_NS) / self.rate * 1000)
     }
 
     /// Runs `work` in the mount's process, so that it stalls while that process is paused.
     async fn serve<T: 'static>(&self, work: impl Future<Output = T> + 'static) -> T {
         let done = Rc::new(RefCell::new(None));
-        let (world, asks, result) = (self.world.clone(), self.world.tasks.current(), done.clone());
+        let (world, requester, result) = (self.world.clone(), self.world.tasks.current(), done.clone());
         self.world.tasks.spawn(self.process, async move {
             let answer = work.await;
             *result.borrow_mut() = Some(answer);
-            world.tasks.wake(asks);
+            world.tasks.wake(requester);
         });
         loop {
             if let Some(answer) = done.take() {
@@ -97,7 +97,7 @@ impl Mount {
 
     /// Occasionally simulates a scheduling delay.
     pub async fn pause(&self) {
-        if !self.world.plan.is_calm && self.world.tasks.chance(0.05) {
+        if !self.world.plan.is_fault_free && self.world.tasks.chance(0.05) {
             self.world.tasks.sleep(Span(self.world.tasks.random(0..20_000_000))).await;
         }
     }
@@ -110,7 +110,7 @@ impl Mount {
         let (inode, read_ns) = (known.map(|known| known.attr.file), known.map_or(0, |known| known.read_ns));
         let times = self.names.borrow_mut().tell(now, place, inode, read_ns);
         self.pause().await;
-        if self.now().since(now) > LATE { KernelTimes::default() } else { times }
+        if self.now().since(now) > DELIVERY_LIMIT { KernelTimes::default() } else { times }
     }
 
     // --- requests of the kernel ------------------------------------------------------------------
@@ -154,8 +154,11 @@ impl Mount {
         let path = name.map_or_else(|| inode_path(directory), |name| entry_path(directory, name));
         loop {
             let asked = self.names.borrow_mut().ask(self.now());
-            let reply = self.world.ask(ATTEMPT, |world| world.look(asked.lease, path.clone())).await;
-            if let Some(Looked { known, read_ns, may }) = reply {
+            let reply = self
+                .world
+                .send_request(ATTEMPT_TIMEOUT, |world| world.serve_lookup(asked.lease, path.clone()))
+                .await;
+            if let Some(LookupReply { known, read_ns, may }) = reply {
                 let answer = (known.clone(), read_ns);
                 self.names.borrow_mut().on_answer(self.now(), &asked, (directory, name), answer, &may);
                 return known;
@@ -187,7 +190,7 @@ impl Mount {
         mutation: Mutation,
         names: Vec<NameIn>,
         inodes: Vec<FileId>,
-        then: Then,
+        then: DentryUpdate,
     ) -> Option<(MasterReply, KernelTimes)> {
         let mount = self.clone();
         let request = self.requests.borrow_mut().begin();
@@ -201,7 +204,7 @@ impl Mount {
             while changed.is_none() && mount.world.tasks.now() < limit {
                 let lowest = mount.requests.borrow().ticket(request).lowest;
                 let send = |world: Rc<World>| world.change(Some(author), request, lowest, mutation.clone());
-                changed = mount.world.ask(ATTEMPT, send).await;
+                changed = mount.world.send_request(ATTEMPT_TIMEOUT, send).await;
                 if changed.is_none() {
                     mount.world.tasks.sleep_ms(20).await;
                 }
@@ -211,21 +214,21 @@ impl Mount {
             let seen = changed.map(|changed| (changed.seen, changed.read_ns));
             let drop = mount.names.borrow_mut().end_change(mount.now(), own, seen);
             for (inode, _) in &drop.inodes {
-                mount.kernel.drop_attr(&mount.world, *inode);
+                mount.kernel.invalidate_attr(&mount.world, *inode);
             }
-            mount.world.tasks.spawn(mount.process, mount.clone().carry_out(drop));
+            mount.world.tasks.spawn(mount.process, mount.clone().invalidate(drop));
             let reply = reply?;
             let is_refused = matches!(reply, MasterReply::Refused { .. });
             match then {
                 // The attributes in the reply may be stale by now, so use the cached ones.
-                Then::Adds(place) if !is_refused => match mount.cached(&place).flatten() {
+                DentryUpdate::Adds(place) if !is_refused => match mount.cached(&place).flatten() {
                     Some(known) if Some(known.attr.file) == inode_of(&reply) => {
                         let times = mount.deliver(Some(&place), Some(&known)).await;
                         Some((MasterReply::Attr(known.attr), times))
                     }
                     _ => Some((reply, KernelTimes::default())),
                 },
-                Then::Moves(from, to) if !is_refused => {
+                DentryUpdate::Moves(from, to) if !is_refused => {
                     let is_dropped = mount.names.borrow_mut().moved(mount.now(), &from, &to);
                     let name = if is_dropped { 0 } else { 1 };
                     Some((reply, KernelTimes { name: Span(name), attr: Span::default() }))
@@ -246,7 +249,7 @@ impl Mount {
     }
 
     /// The log positions of this machine's changes that were still in progress at or after `began`.
-    pub fn own_since(&self, began: Time) -> BTreeSet<usize> {
+    pub fn own_changes_since(&self, began: Time) -> BTreeSet<usize> {
         let positions = self.world.positions.borrow();
         let changes = self.changes.borrow();
         let own = changes.iter().filter(|(_, ended)| ended.is_none_or(|ended| ended >= began));
@@ -267,26 +270,27 @@ impl Mount {
     async fn poll(self: &Rc<Self>) -> bool {
         let sent = self.now();
         let Some(request) = self.names.borrow_mut().next_request(sent) else { return false };
-        let reply = self.world.ask(POLL_ATTEMPT, |world| world.cache(request.clone())).await;
+        let reply =
+            self.world.send_request(POLL_TIMEOUT, |world| world.serve_cache_request(request.clone())).await;
         let Some(reply) = reply else { return true };
         let drops = self.names.borrow_mut().on_reply(self.now(), sent, &request, &reply);
         self.world.count(|done| done.drops += drops.len() as u64);
         if !drops.is_empty() || !matches!(reply, CacheReply::Renewed { .. }) {
-            self.world.note(|| {
+            self.world.add_trace(|| {
                 format!("mount {}: {request:?} -> {reply:?}, the kernel drops {drops:?}", self.process)
             });
         }
         for drop in drops {
-            self.world.tasks.spawn(self.process, self.clone().carry_out(drop));
+            self.world.tasks.spawn(self.process, self.clone().invalidate(drop));
         }
         // Let most invalidations finish, so that the next poll acknowledges them.
         self.world.tasks.sleep(Span(20_000)).await;
         true
     }
 
-    async fn carry_out(self: Rc<Self>, drop: KernelDrop) {
-        let (began, until) = (self.world.tasks.now(), self.real(drop.until));
-        if !self.world.plan.is_calm && self.world.tasks.chance(0.002) {
+    async fn invalidate(self: Rc<Self>, drop: KernelDrop) {
+        let (began, until) = (self.world.tasks.now(), self.to_simulation_time(drop.until));
+        if !self.world.plan.is_fault_free && self.world.tasks.chance(0.002) {
             // The invalidating thread hangs, while the mount keeps polling.
             self.world.tasks.sleep_ms(5000).await;
         }
@@ -297,7 +301,10 @@ impl Mount {
             }
         }
         if !drop.expired.is_empty() {
-            self.world.tasks.sleep(self.real(drop.expire_from).since(self.world.tasks.now())).await;
+            self.world
+                .tasks
+                .sleep(self.to_simulation_time(drop.expire_from).since(self.world.tasks.now()))
+                .await;
         }
         for place in &drop.expired {
             if self.kernel.lock(&self.world, place.0, true, until).await {
@@ -306,7 +313,7 @@ impl Mount {
             }
         }
         for (inode, on_its_way) in &drop.inodes {
-            while !self.kernel.drop_attr(&self.world, *inode) && self.now() < *on_its_way {
+            while !self.kernel.invalidate_attr(&self.world, *inode) && self.now() < *on_its_way {
                 self.world.tasks.sleep(Span(100_000)).await;
             }
         }

@@ -1,7 +1,7 @@
 //! Programs on the mounts, with the part of the kernel that carries out their calls; a client without a mount; and faults.
 
 use super::kernel::Dentry;
-use super::mount::{Mount, Then, inode_of};
+use super::mount::{DentryUpdate, Mount, inode_of};
 use super::{Call, World};
 use client_core::RequestCounter;
 use client_core::names::{KernelTimes, NameIn};
@@ -14,20 +14,20 @@ use std::rc::Rc;
 
 const NAMES: [&[u8]; 4] = [b"a", b"b", b"c", b"d"];
 /// The lock that the kernel takes for a rename between two directories.
-const RENAMES: FileId = FileId(0);
+const RENAME_LOCK: FileId = FileId(0);
 /// Number of directories that a program works in.
-const KNOWN: usize = 6;
+const DIRECTORIES_MAX: usize = 6;
 /// First process ids of mounts and of their programs.
 const MOUNTS: u64 = 10;
 const PROGRAMS: u64 = 100;
-const COMMANDS: ClientId = ClientId(1);
+const UNCACHED_CLIENT: ClientId = ClientId(1);
 /// The id under which the client without a mount holds directory delegations.
 const HOLDER: ClientId = ClientId(2);
 
 /// Runs everything for the length of the plan.
 pub fn run(world: &Rc<World>) {
-    let mut requests = RequestCounter::new(COMMANDS);
-    world.apply(RequestId { client: COMMANDS, seq: 0 }, Command::Rules { number: RULES });
+    let mut requests = RequestCounter::new(UNCACHED_CLIENT);
+    world.apply(RequestId { client: UNCACHED_CLIENT, seq: 0 }, Command::Rules { number: RULES });
     let shared = ["/x", "/y", "/z"].map(|path| {
         let (reply, _) = world.apply_first(&mut requests, mkdir(path.into()));
         inode_of(&reply).expect("it is new")
@@ -42,8 +42,8 @@ pub fn run(world: &Rc<World>) {
             tasks.spawn(PROGRAMS + n, program.work());
         }
     }
-    tasks.spawn(PROGRAMS - 1, Commands { world: world.clone(), requests, batch: 0 }.work());
-    if !world.plan.is_calm {
+    tasks.spawn(PROGRAMS - 1, UncachedClient { world: world.clone(), requests, batch: 0 }.work());
+    if !world.plan.is_fault_free {
         tasks.spawn(0, disturb_masters(world.clone()));
         tasks.spawn(0, disturb_mounts(world.clone()));
     }
@@ -71,25 +71,25 @@ async fn disturb_mounts(world: Rc<World>) {
         let process = MOUNTS + world.tasks.random(0..world.plan.mounts);
         let until = world.tasks.now() + Span::from_ms(world.tasks.random(5..1200));
         let is_stopped = world.tasks.chance(0.5);
-        world.note(|| {
+        world.add_trace(|| {
             format!("mount {process} until {}: stopped or cut off: {is_stopped}", until.0 / 1_000_000)
         });
         match is_stopped {
             true => world.tasks.pause(process, until),
-            false => _ = world.cut.borrow_mut().insert(process, until),
+            false => _ = world.partitioned_until.borrow_mut().insert(process, until),
         }
     }
 }
 
 /// A client without a cache, which also removes whole trees, and holds directory delegations for a while.
-struct Commands {
+struct UncachedClient {
     world: Rc<World>,
     requests: RequestCounter,
     /// The number of the last batch of changes in delegated directories.
     batch: u64,
 }
 
-impl Commands {
+impl UncachedClient {
     async fn work(mut self) {
         let world = self.world.clone();
         self.change(Mutation::Delegation(DelegationRequest::Begin { holder: HOLDER, name: String::new() }))
@@ -109,7 +109,7 @@ impl Commands {
                     self.change(Mutation::Rename { from, to, replace: true }).await;
                 }
                 2 => _ = self.change(mkdir(path())).await,
-                _ => self.change_alone(&top(), name()).await,
+                _ => self.change_under_delegation(&top(), name()).await,
             }
         }
     }
@@ -117,7 +117,7 @@ impl Commands {
     async fn change(&mut self, mutation: Mutation) -> Option<MasterReply> {
         let request = self.requests.begin();
         let change = |world: Rc<World>| world.change(None, request, request.seq, mutation.clone());
-        let done = self.world.ask(Span::from_ms(2000), change).await;
+        let done = self.world.send_request(Span::from_ms(2000), change).await;
         self.requests.end(request);
         let reply = done?.reply;
         let position = self.world.positions.borrow().get(&request).copied();
@@ -126,7 +126,7 @@ impl Commands {
     }
 
     /// Acquires a directory's delegation, and creates a name under it, for which no invalidation is sent.
-    async fn change_alone(&mut self, path: &[u8], name: &[u8]) {
+    async fn change_under_delegation(&mut self, path: &[u8], name: &[u8]) {
         let world = self.world.clone();
         let inode = |path: &[u8]| world.masters.borrow().state.stat(path).ok().map(|attr| attr.file);
         let Some(directory) = inode(path) else { return };
@@ -196,7 +196,7 @@ impl Program {
                     let attr = self.attr(call, inode).await;
                     let is_directory = attr.is_some_and(|attr| attr.kind == FileKind::Directory);
                     if is_directory && !self.known.contains(&inode) {
-                        self.known.truncate(KNOWN - 1);
+                        self.known.truncate(DIRECTORIES_MAX - 1);
                         self.known.push(inode);
                     }
                 }
@@ -273,7 +273,7 @@ impl Program {
         };
         world.count(|done| done.reads += 1);
         let by = format!("mount {}", mount.process);
-        world.check_name(call, &mount.own_since(call.began), place.0, &place.1, inode, &by);
+        world.check_name(call, &mount.own_changes_since(call.began), place.0, &place.1, inode, &by);
         inode
     }
 
@@ -281,7 +281,8 @@ impl Program {
     async fn list(&self, directory: FileId) {
         let (mount, call) = (&self.mount, self.mount.world.call());
         let Some(entries) = mount.list(directory).await else { return };
-        let (own, by) = (mount.own_since(call.began), format!("the listing of mount {}", mount.process));
+        let (own, by) =
+            (mount.own_changes_since(call.began), format!("the listing of mount {}", mount.process));
         for name in NAMES {
             let inode = entries.iter().find(|(listed, _)| listed == name).map(|(_, known)| known.attr.file);
             mount.world.check_name(call, &own, directory, name, inode, &by);
@@ -300,7 +301,7 @@ impl Program {
         let (attr, times) = mount.look_up(place).await;
         mount.pause().await;
         if let Some(attr) = &attr {
-            mount.kernel.learn(attr, mount.now() + times.attr, requested);
+            mount.kernel.cache_attr(attr, mount.now() + times.attr, requested);
         }
         (attr, mount.now() + times.name)
     }
@@ -318,14 +319,14 @@ impl Program {
                 let (attr, times) = mount.attr(inode).await;
                 mount.pause().await;
                 if let Some(attr) = &attr {
-                    mount.kernel.learn(attr, mount.now() + times.attr, requested);
+                    mount.kernel.cache_attr(attr, mount.now() + times.attr, requested);
                 }
                 attr
             }
         };
         world.count(|done| done.reads += 1);
         let by = format!("mount {}", mount.process);
-        world.check_attr(call, &mount.own_since(call.began), inode, attr.as_ref(), &by);
+        world.check_attr(call, &mount.own_changes_since(call.began), inode, attr.as_ref(), &by);
         attr
     }
 
@@ -337,14 +338,14 @@ impl Program {
         mutation: Mutation,
         names: Vec<NameIn>,
         inodes: Vec<FileId>,
-        then: Then,
+        then: DentryUpdate,
     ) -> Option<(MasterReply, KernelTimes)> {
         let (mount, world) = (&self.mount, &self.mount.world);
         let directories: Vec<FileId> = names.iter().map(|(directory, _)| *directory).collect();
         let answer = mount.change(mutation, names, inodes.clone(), then).await;
         // Like Linux, invalidate the attributes of all inodes that the change touches.
         for inode in directories.into_iter().chain(inodes) {
-            mount.kernel.drop_attr(world, inode);
+            mount.kernel.invalidate_attr(world, inode);
         }
         let answer = answer.filter(|(reply, _)| !matches!(reply, MasterReply::Refused { .. }));
         world.count(|done| done.changes += u64::from(answer.is_some()));
@@ -356,13 +357,13 @@ impl Program {
         let call = world.call();
         mount.kernel.lock(world, place.0, true, Time::NEVER).await;
         if self.resolve(call, &place, true).await.is_none() {
-            let then = Then::Adds(place.clone());
+            let then = DentryUpdate::Adds(place.clone());
             mount.kernel.names.borrow_mut().remove(&place);
             if let Some((reply, times)) = self.change(mutation, vec![place.clone()], vec![], then).await {
                 let now = mount.now();
                 self.add(&place, inode_of(&reply), now + times.name);
                 if let MasterReply::Attr(attr) = &reply {
-                    mount.kernel.learn(attr, now + times.attr, u64::MAX);
+                    mount.kernel.cache_attr(attr, now + times.attr, u64::MAX);
                 }
             }
         }
@@ -374,7 +375,7 @@ impl Program {
         let call = world.call();
         mount.kernel.lock(world, place.0, true, Time::NEVER).await;
         if let Some(inode) = self.resolve(call, &place, true).await
-            && self.change(mutation, vec![place.clone()], vec![inode], Then::Nothing).await.is_some()
+            && self.change(mutation, vec![place.clone()], vec![inode], DentryUpdate::Nothing).await.is_some()
         {
             mount.kernel.names.borrow_mut().remove(&place);
         }
@@ -386,7 +387,7 @@ impl Program {
         let call = world.call();
         let mut locks = vec![from.0.min(to.0)];
         if from.0 != to.0 {
-            locks = vec![RENAMES, from.0.min(to.0), from.0.max(to.0)];
+            locks = vec![RENAME_LOCK, from.0.min(to.0), from.0.max(to.0)];
         }
         for lock in &locks {
             mount.kernel.lock(world, *lock, true, Time::NEVER).await;
@@ -397,7 +398,7 @@ impl Program {
             let (a, b) = (entry_path(from.0, &from.1), entry_path(to.0, &to.1));
             let mutation = Mutation::Rename { from: a, to: b, replace: true };
             let inodes = [Some(inode), replaced].into_iter().flatten().collect();
-            let then = Then::Moves(from.clone(), to.clone());
+            let then = DentryUpdate::Moves(from.clone(), to.clone());
             let answer = self.change(mutation, vec![from.clone(), to.clone()], inodes, then).await;
             if let Some((_, times)) = answer {
                 let mut names = mount.kernel.names.borrow_mut();
@@ -419,7 +420,8 @@ impl Program {
         if self.resolve(call, &to, true).await.is_none() {
             let mutation = Mutation::Link { from: inode_path(inode), to: entry_path(to.0, &to.1) };
             mount.kernel.names.borrow_mut().remove(&to);
-            let answer = self.change(mutation, vec![to.clone()], vec![inode], Then::Adds(to.clone())).await;
+            let answer =
+                self.change(mutation, vec![to.clone()], vec![inode], DentryUpdate::Adds(to.clone())).await;
             if let Some((_, times)) = answer {
                 self.add(&to, Some(inode), mount.now() + times.name);
             }
@@ -434,7 +436,7 @@ impl Program {
         let (atime, mtime) = (SetTime::Keep, SetTime::Keep);
         let path = inode_path(inode);
         let mutation = Mutation::SetAttr { path, mode, atime, mtime, uid: None, gid: None };
-        self.change(mutation, vec![], vec![inode], Then::Nothing).await;
-        mount.kernel.drop_attr(world, inode);
+        self.change(mutation, vec![], vec![inode], DentryUpdate::Nothing).await;
+        mount.kernel.invalidate_attr(world, inode);
     }
 }

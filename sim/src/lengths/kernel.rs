@@ -27,7 +27,7 @@ pub struct Kernel {
     pages: RefCell<BTreeMap<u64, Page>>,
 }
 
-fn place(offset: u64) -> (u64, usize) {
+fn page_and_offset(offset: u64) -> (u64, usize) {
     (offset / PAGE as u64, offset as usize % PAGE)
 }
 
@@ -55,7 +55,7 @@ impl Kernel {
         self.has_attributes.set(false);
     }
 
-    fn raise(&self, length: u64) {
+    fn extend_to(&self, length: u64) {
         self.length.set(self.length().max(length));
         self.drop_attributes();
     }
@@ -68,7 +68,7 @@ impl Kernel {
     fn take(&self, answer: Answer) -> bool {
         self.drop_attributes();
         self.has_attributes.set(answer.may_keep);
-        let (last, within) = place(answer.length);
+        let (last, within) = page_and_offset(answer.length);
         let mut pages = self.pages.borrow_mut();
         if answer.length < self.length() {
             pages.retain(|index, page| *index <= last || page.is_locked);
@@ -84,9 +84,9 @@ impl World {
     /// Invalidates the pages from this offset on, one by one. Dirty bytes are written back.
     pub async fn drop_pages(&self, from: u64) {
         let indexes: Vec<u64> =
-            self.kernel.pages.borrow().range(place(from).0..).map(|(at, _)| *at).collect();
+            self.kernel.pages.borrow().range(page_and_offset(from).0..).map(|(at, _)| *at).collect();
         for index in indexes {
-            self.until(|| self.kernel.is_free(index)).await;
+            self.wait_until(|| self.kernel.is_free(index)).await;
             let page = self.kernel.pages.borrow_mut().remove(&index).unwrap_or_default();
             for within in page.dirty {
                 self.change(|data| data[index as usize * PAGE + within] = page.bytes[within]);
@@ -96,10 +96,10 @@ impl World {
 
     pub async fn store(&self, offset: u64, byte: u8) {
         if offset >= self.kernel.length() {
-            self.kernel.raise(offset + 1);
+            self.kernel.extend_to(offset + 1);
         }
-        let (index, within) = place(offset);
-        self.until(|| self.kernel.is_free(index)).await;
+        let (index, within) = page_and_offset(offset);
+        self.wait_until(|| self.kernel.is_free(index)).await;
         self.kernel.pages.borrow_mut().entry(index).and_modify(|page| page.bytes[within] = byte);
     }
 
@@ -107,7 +107,7 @@ impl World {
 
     /// Requests attributes, and returns the file length in them. If the length has changed, the kernel then
     /// invalidates its pages.
-    async fn ask(&self, answer: impl Future<Output = Answer>) -> u64 {
+    async fn refresh_attributes(&self, answer: impl Future<Output = Answer>) -> u64 {
         let events = self.kernel.events.get();
         self.delay().await;
         let answer = answer.await;
@@ -124,16 +124,16 @@ impl World {
     pub async fn stat(&self) -> u64 {
         match self.kernel.has_attributes.get() {
             true => self.kernel.length(),
-            false => self.ask(self.on_getattr()).await,
+            false => self.refresh_attributes(self.on_getattr()).await,
         }
     }
 
     pub async fn look_up(&self) {
-        self.ask(self.on_lookup()).await;
+        self.refresh_attributes(self.on_lookup()).await;
     }
 
     pub async fn set_mode(&self) {
-        self.until(|| !self.kernel.is_locked()).await;
+        self.wait_until(|| !self.kernel.is_locked()).await;
         if self.kernel.take(self.on_setattr()) {
             self.delay().await;
             self.drop_pages(0).await;
@@ -142,11 +142,11 @@ impl World {
 
     /// Reads a byte through the pages. `None` at the end of the file.
     pub async fn read(&self, offset: u64) -> Option<u8> {
-        let (kernel, (index, within)) = (&self.kernel, place(offset));
+        let (kernel, (index, within)) = (&self.kernel, page_and_offset(offset));
         if offset >= kernel.length() {
             return None;
         }
-        self.until(|| kernel.is_free(index)).await;
+        self.wait_until(|| kernel.is_free(index)).await;
         if !kernel.pages.borrow().contains_key(&index) {
             kernel.pages.borrow_mut().insert(index, Page { is_locked: true, ..Page::default() });
             let (events, start) = (kernel.events.get(), index * PAGE as u64);
@@ -166,7 +166,7 @@ impl World {
 
     pub async fn write_mapped(&self, offset: u64, byte: u8) {
         assert!(self.read(offset).await.is_some(), "a mapping ends before {offset}");
-        let (index, within) = place(offset);
+        let (index, within) = page_and_offset(offset);
         let mut pages = self.kernel.pages.borrow_mut();
         let page = pages.get_mut(&index).expect("it was just read");
         page.bytes[within] = byte;
@@ -177,11 +177,11 @@ impl World {
     /// until the reply, and is then discarded.
     pub async fn write_buffered(&self, offset: Option<u64>, byte: u8) {
         let kernel = &self.kernel;
-        self.until(|| !kernel.is_locked()).await;
+        self.wait_until(|| !kernel.is_locked()).await;
         kernel.is_locked.set(true);
         let offset = offset.unwrap_or(kernel.length());
-        let (index, within) = place(offset);
-        self.until(|| kernel.is_free(index)).await;
+        let (index, within) = page_and_offset(offset);
+        self.wait_until(|| kernel.is_free(index)).await;
         let has_page_locked = {
             let mut pages = kernel.pages.borrow_mut();
             let page = pages.entry(index).or_insert(Page { is_locked: true, ..Page::default() });
@@ -194,20 +194,20 @@ impl World {
         if has_page_locked {
             kernel.pages.borrow_mut().remove(&index);
         }
-        kernel.raise(offset + 1);
+        kernel.extend_to(offset + 1);
         kernel.is_locked.set(false);
     }
 
     /// A direct append. The kernel assumes that the data lands at its cached file length.
     pub async fn append(&self, count: u64) {
-        self.until(|| !self.kernel.is_locked()).await;
+        self.wait_until(|| !self.kernel.is_locked()).await;
         self.kernel.is_locked.set(true);
         let range = self.kernel.length()..self.kernel.length() + count;
         self.drop_pages(range.start).await;
         self.delay().await;
         self.on_append(range.clone()).await;
         self.delay().await;
-        self.kernel.raise(range.end);
+        self.kernel.extend_to(range.end);
         self.kernel.is_locked.set(false);
     }
 }

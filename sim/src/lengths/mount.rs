@@ -24,7 +24,7 @@ pub struct Mount {
     layout: Cell<u64>,
     /// The length in the client's cache, and when it was requested.
     recent: Cell<(u64, Time)>,
-    is_showing: Cell<bool>,
+    is_refreshing: Cell<bool>,
 }
 
 impl Mount {
@@ -33,7 +33,7 @@ impl Mount {
             view: RefCell::new(FileView::new(length)),
             layout: Cell::new(length),
             recent: Cell::new((length, Time(0))),
-            is_showing: Cell::new(false),
+            is_refreshing: Cell::new(false),
         }
     }
 
@@ -65,7 +65,7 @@ impl World {
 
     /// Returns the cached length, and fetches it if it has expired. Only this function fills the cache, so
     /// the result is often stale.
-    async fn measure_roughly(&self) -> Measured {
+    async fn measure_cached(&self) -> Measured {
         let began = self.now();
         if began.since(self.mount.recent.get().1) >= RECENT {
             self.mount.recent.set((self.measure().await.0.length, began));
@@ -74,9 +74,9 @@ impl World {
     }
 
     /// Refreshes the kernel's cache of the file. No other refresh can begin before the caller's next `await`.
-    async fn show(&self, mut showing: Showing) {
-        self.until(|| !self.mount.is_showing.get()).await;
-        self.mount.is_showing.set(true);
+    async fn refresh_kernel(&self, mut showing: Showing) {
+        self.wait_until(|| !self.mount.is_refreshing.get()).await;
+        self.mount.is_refreshing.set(true);
         let mut byte = 0;
         loop {
             let Some(action) = self.view().advance(self.now(), &mut showing) else { break };
@@ -92,7 +92,7 @@ impl World {
             }
             self.delay().await;
         }
-        self.mount.is_showing.set(false);
+        self.mount.is_refreshing.set(false);
     }
 
     async fn notify(&self, from: u64) {
@@ -107,7 +107,7 @@ impl World {
             (found, version) = self.measure().await;
         }
         self.view().add_handle();
-        self.show(Showing::of_version(found, version)).await;
+        self.refresh_kernel(Showing::of_version(found, version)).await;
         if writes {
             self.view().add_writer();
         }
@@ -116,19 +116,18 @@ impl World {
 
     pub async fn on_getattr(&self) -> Answer {
         let began = self.now();
-        let mut found = self.measure_roughly().await;
+        let mut found = self.measure_cached().await;
         while !self.view().learn(self.now(), began, &found) {
             found = self.measure().await.0;
         }
         if self.view().needs_showing(&found) != ShowingNeed::No {
-            self.show(Showing::of_length()).await;
+            self.refresh_kernel(Showing::of_length()).await;
         }
         self.view().answer(self.now(), &found)
     }
 
     pub async fn on_lookup(&self) -> Answer {
-        let found =
-            if self.tasks.chance(0.5) { self.measure().await.0 } else { self.measure_roughly().await };
+        let found = if self.tasks.chance(0.5) { self.measure().await.0 } else { self.measure_cached().await };
         self.view().answer(self.now(), &found)
     }
 

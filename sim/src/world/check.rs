@@ -17,7 +17,7 @@ pub(super) const CHECKER: u64 = u64::MAX;
 const READ: u64 = 1;
 const POKE: u64 = 0;
 /// Time after which a refused read is repeated.
-const ASK_AGAIN: Span = Span::from_ms(5);
+const RETRY_INTERVAL: Span = Span::from_ms(5);
 /// Maximum time for a read when the cluster is at rest.
 const READ_LIMIT: Span = Span::from_ms(20_000);
 
@@ -48,19 +48,19 @@ impl World {
             if len == 0 {
                 return Ok(vec![]);
             }
-            self.caught = None;
+            self.checker_reply = None;
             let read = ClientChunk::Read { handle, offset, len, stale: false };
-            self.ask_as_checker(handle, store, READ, read);
-            while self.caught.is_none() && self.now < deadline {
+            self.send_as_checker(handle, store, READ, read);
+            while self.checker_reply.is_none() && self.now < deadline {
                 self.next();
             }
-            match self.caught.take() {
+            match self.checker_reply.take() {
                 Some(Err(code)) if matches!(next_after(code), RetryAction::Refresh | RetryAction::Wait) => {
                     refused = Some(code);
                     // Like a client that wants to write, this makes a restarted primary take over its chunk.
                     let primary = self.config(handle).primary;
-                    self.ask_as_checker(handle, primary, POKE, ClientChunk::Stat { handle });
-                    let again = self.now + ASK_AGAIN;
+                    self.send_as_checker(handle, primary, POKE, ClientChunk::Stat { handle });
+                    let again = self.now + RETRY_INTERVAL;
                     while self.now < again {
                         self.next();
                     }
@@ -72,7 +72,7 @@ impl World {
         panic!("a read of {store} has no answer but {refused:?}; {handle} has {:?}", self.config(handle));
     }
 
-    fn ask_as_checker(&mut self, handle: ChunkHandle, store: StoreId, request: u64, msg: ClientChunk) {
+    fn send_as_checker(&mut self, handle: ChunkHandle, store: StoreId, request: u64, msg: ClientChunk) {
         let epoch = self.config(handle).epoch;
         let n = self.index(store);
         self.step(n, Input::Client { conn: CHECKER, request, epoch, snapshot: 0, msg, data: Bytes::new() });
@@ -82,7 +82,7 @@ impl World {
         if request != READ {
             return;
         }
-        self.caught = match msg {
+        self.checker_reply = match msg {
             ClientChunkReply::Data { pieces } => {
                 let (mut at, all) = (0, data.concat());
                 for piece in &pieces {
@@ -99,7 +99,7 @@ impl World {
 
     /// Checks guarantees P1, P3 and P4 on the idle cluster: all replicas serve the same data. Each acknowledged append is there once and
     /// complete. Overwritten ranges contain the write with the highest sequence number.
-    pub fn check_promises(&mut self) {
+    pub fn check_guarantees(&mut self) {
         self.check_fences();
         for handle in self.handles.clone() {
             match self.is_lost(handle) {
@@ -120,7 +120,7 @@ impl World {
         }
         let config = self.config(handle);
         let (members, left): (Vec<StoreId>, Vec<StoreId>) =
-            config.members.iter().partition(|m| self.has_lost(**m));
+            config.members.iter().partition(|m| self.is_store_lost(**m));
         let needed = config.code().map_or(1, |code| code.data());
         assert!(left.len() < needed, "{handle} is declared lost although {left:?} have it");
         let lost = self.servers.iter().filter(|s| s.lost).count();
@@ -137,7 +137,7 @@ impl World {
         for _ in 0..MEMBERS_CHANGE_MAX {
             self.run();
             let (members, code) = (self.config(handle).members, self.config(handle).code());
-            let live: Vec<_> = members.iter().copied().filter(|m| !self.has_lost(*m)).collect();
+            let live: Vec<_> = members.iter().copied().filter(|m| !self.is_store_lost(*m)).collect();
             let read: Vec<_> = live.iter().map(|m| (*m, self.read_from(handle, *m))).collect();
             if self.has_damage() && read.iter().any(|(_, read)| *read == Err(Code::Corrupt)) {
                 let is_replaced = |world: &World| world.config(handle).members != members;

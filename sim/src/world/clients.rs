@@ -2,7 +2,8 @@
 //! acknowledged before.
 
 use super::{
-    ANSWERS_LOST, AckedWrite, Event, LATE_BY, LONG_THOUGHTS, PendingWrite, READ_EVERY, READERS_ASK, World,
+    AckedWrite, CONFIG_REFRESH_CHANCE, Event, LATE_DELAY_NS, LONG_BACKOFF_CHANCE, PendingWrite, READ_EVERY,
+    REPLY_LOSS_CHANCE, World,
 };
 use bytes::Bytes;
 use chunkserver_core::io::Input;
@@ -14,11 +15,11 @@ use rand::RngExt;
 use std::ops::Range;
 
 /// Probability that a message of a writer arrives late.
-const LATE: f64 = 0.01;
+const LATE_CHANCE: f64 = 0.01;
 /// Time within which a client retries if the chunk has too many clients to keep all their replies.
-const ASKS_FOR: Span = Span::from_ms(1000);
+const RETRY_WINDOW: Span = Span::from_ms(1000);
 /// Overwrites begin below this offset. The range is small, so that most bytes are overwritten many times.
-const OVERWRITTEN: u64 = 100_000;
+const OVERWRITE_OFFSET_MAX: u64 = 100_000;
 
 /// A read of one byte whose write was acknowledged before the read began.
 pub(super) struct PendingRead {
@@ -30,12 +31,12 @@ pub(super) struct PendingRead {
 
 impl World {
     pub(super) fn client(&mut self, c: usize) {
-        const PATIENCE: Span = Span::from_ms(80);
-        if self.writers[c].wanted.is_none() {
+        const RETRY_TIMEOUT: Span = Span::from_ms(80);
+        if self.writers[c].pending.is_none() {
             if self.writers[c].left == 0 {
                 return;
             }
-            if self.now < self.writers[c].rests_until {
+            if self.now < self.writers[c].idle_until {
                 return;
             }
             self.writers[c].left -= 1;
@@ -51,57 +52,57 @@ impl World {
                 // Writers change between chunks. A snapshot that contains a write to one chunk must contain
                 // the client's earlier writes to others.
                 let n = self.rng.random_range(0..self.handles.len());
-                self.writers[c].config = self.remembered[n].clone();
+                self.writers[c].config = self.cached_configs[n].clone();
             }
             let filled = self.first_write(c);
             let mut data = vec![0u8; filled.unwrap_or(len)];
             self.rng.fill(&mut data[..]);
             let offset = (!self.plan.options.append)
-                .then(|| if filled.is_some() { 0 } else { self.rng.random_range(0..OVERWRITTEN) });
+                .then(|| if filled.is_some() { 0 } else { self.rng.random_range(0..OVERWRITE_OFFSET_MAX) });
             self.begin_write(c, offset, data.into());
         } else {
-            let sent = self.writers[c].wanted.as_ref().expect("checked").sent_at;
-            if self.now.since(sent) >= PATIENCE && self.now >= self.writers[c].thinks_until {
+            let sent = self.writers[c].pending.as_ref().expect("checked").sent_at;
+            if self.now.since(sent) >= RETRY_TIMEOUT && self.now >= self.writers[c].retry_not_before {
                 self.retry_write(c);
             }
         }
-        self.at(self.now + PATIENCE, Event::Client { client: c });
+        self.schedule(self.now + RETRY_TIMEOUT, Event::Client { client: c });
     }
 
     /// Begins a write under the writer's current request number.
     pub(super) fn begin_write(&mut self, c: usize, offset: Option<u64>, data: Bytes) {
         let (client, seq) = (self.writers[c].id, self.writers[c].seq);
         let inline = data.len() <= common::limits::INLINE_BYTES_MAX && self.rng.random_bool(0.6);
-        self.writers[c].wanted = Some(PendingWrite {
+        self.writers[c].pending = Some(PendingWrite {
             request: RequestId { client, seq },
             offset,
             data,
             push_left: vec![],
             pushed: inline,
-            alone: false,
+            primary_only: false,
             sent_at: self.now,
             begun_at: self.now,
-            stamp: self.writers[c].stamp,
+            known_snapshot: self.writers[c].known_snapshot,
         });
         self.send(c);
     }
 
     /// Asks the masters for the configuration of the chunk, and repeats the request.
     fn retry_write(&mut self, c: usize) {
-        if self.masters_lead() {
+        if self.has_leader() {
             let handle = self.writers[c].config.handle;
             if self.is_deleted(handle) {
-                return self.write_is_refused(c);
+                return self.abandon_write(c);
             }
-            self.writers[c].config = self.primary_is_silent(handle);
+            self.writers[c].config = self.report_silent_primary(handle);
         }
         // An unresponsive store is not removed from a coded chunk, so the chain would stay broken. Push to
         // the primary only.
         let writer = &mut self.writers[c];
-        if let Some(wanted) =
-            writer.wanted.as_mut().filter(|wanted| !wanted.pushed && writer.config.code().is_some())
+        if let Some(pending) =
+            writer.pending.as_mut().filter(|pending| !pending.pushed && writer.config.code().is_some())
         {
-            wanted.alone = true;
+            pending.primary_only = true;
         }
         self.send(c);
     }
@@ -109,14 +110,15 @@ impl World {
     fn send(&mut self, c: usize) {
         let config = self.writers[c].config.clone();
         let now = self.now;
-        let wanted =
-            self.writers[c].wanted.as_mut().expect("only called for a writer with a write in progress");
-        wanted.sent_at = now;
-        let PendingWrite { request, offset, data, pushed, alone, .. } = wanted.clone();
+        let pending =
+            self.writers[c].pending.as_mut().expect("only called for a writer with a write in progress");
+        pending.sent_at = now;
+        let PendingWrite { request, offset, data, pushed, primary_only, .. } = pending.clone();
         let small = data.len() <= common::limits::INLINE_BYTES_MAX;
         if !pushed {
-            let chain: Vec<StoreId> = if alone { vec![config.primary] } else { config.members.clone() };
-            wanted.push_left = (0..data.len().div_ceil(PIECE_BYTES_MAX) as u16).collect();
+            let chain: Vec<StoreId> =
+                if primary_only { vec![config.primary] } else { config.members.clone() };
+            pending.push_left = (0..data.len().div_ceil(PIECE_BYTES_MAX) as u16).collect();
             for index in 0..data.len().div_ceil(PIECE_BYTES_MAX) {
                 let at = index * PIECE_BYTES_MAX;
                 let part = data.slice(at..(at + PIECE_BYTES_MAX).min(data.len()));
@@ -132,8 +134,8 @@ impl World {
             }
             return;
         }
-        let inline_now =
-            small && self.writers[c].wanted.as_ref().is_some_and(|w| w.push_left.is_empty() && !w.alone);
+        let inline_now = small
+            && self.writers[c].pending.as_ref().is_some_and(|w| w.push_left.is_empty() && !w.primary_only);
         let inline = inline_now.then(|| Piece::of(&data));
         let payload = if inline_now { data.clone() } else { Bytes::new() };
         let create = Some(config.clone());
@@ -151,69 +153,70 @@ impl World {
 
     fn send_to_store(&mut self, c: usize, to: StoreId, epoch: Epoch, msg: ClientChunk, data: Bytes) {
         let n = self.index(to);
-        let life = self.life(n);
+        let incarnation = self.incarnation(n);
         // Answers contain the number of the write. A write that was sent twice is also answered twice.
         let request = self.writers[c].seq;
-        let snapshot = self.writers[c].stamp;
+        let snapshot = self.writers[c].known_snapshot;
         let input = Input::Client { conn: c as u64, request, epoch, snapshot, msg, data };
-        if self.plan.options.late_writes && self.rng.random_bool(LATE) {
+        if self.plan.options.late_writes && self.rng.random_bool(LATE_CHANCE) {
             // The connection was blocked. In the meantime, the client has repeated the request and continued.
-            let late = Span(self.rng.random_range(LATE_BY));
-            return self.at(self.now + late, Event::Step { store: n, life, input: Box::new(input) });
+            let late = Span(self.rng.random_range(LATE_DELAY_NS));
+            return self
+                .schedule(self.now + late, Event::Step { store: n, incarnation, input: Box::new(input) });
         }
-        self.later(Event::Step { store: n, life, input: Box::new(input) });
+        self.schedule_soon(Event::Step { store: n, incarnation, input: Box::new(input) });
     }
 
     pub(super) fn on_write_reply(&mut self, c: usize, store: usize, request: u64, msg: ClientChunkReply) {
-        let Some(wanted) = self.writers[c].wanted.as_mut().filter(|w| w.request.seq == request) else {
+        let Some(pending) = self.writers[c].pending.as_mut().filter(|w| w.request.seq == request) else {
             return;
         };
         match msg {
             ClientChunkReply::Staged => {
-                wanted.push_left.pop();
-                if wanted.push_left.is_empty() && !wanted.pushed {
-                    wanted.pushed = true;
-                    wanted.alone = true;
+                pending.push_left.pop();
+                if pending.push_left.is_empty() && !pending.pushed {
+                    pending.pushed = true;
+                    pending.primary_only = true;
                     self.send(c);
                 }
             }
             // The answer is lost. The client retries, and must get the same answer.
-            ClientChunkReply::Written { .. } if self.rng.random_bool(ANSWERS_LOST) => {
-                let longest = if self.rng.random_bool(LONG_THOUGHTS) { 4000 } else { 1 };
-                let thought = Span::from_ms(self.rng.random_range(0..longest));
-                let until = self.now + thought;
+            ClientChunkReply::Written { .. } if self.rng.random_bool(REPLY_LOSS_CHANCE) => {
+                let longest = if self.rng.random_bool(LONG_BACKOFF_CHANCE) { 4000 } else { 1 };
+                let backoff = Span::from_ms(self.rng.random_range(0..longest));
+                let until = self.now + backoff;
                 // If the chunk may evict the replies of idle clients, retry before that happens.
                 let is_crowded = self.plan.options.writers as usize > CHUNK_CLIENTS_MAX;
-                let latest = if is_crowded { wanted.begun_at + ASKS_FOR } else { Time::NEVER };
-                self.writers[c].thinks_until = until.min(latest);
+                let latest = if is_crowded { pending.begun_at + RETRY_WINDOW } else { Time::NEVER };
+                self.writers[c].retry_not_before = until.min(latest);
             }
             ClientChunkReply::Written { offset, serial, .. } => {
-                let wanted = self.writers[c].wanted.take().expect("checked");
-                let append = wanted.offset.is_none();
-                self.trace.push(format!("{} acked {} at {offset} {serial}", self.now.0, wanted.request));
+                let pending = self.writers[c].pending.take().expect("checked");
+                let append = pending.offset.is_none();
+                self.trace.push(format!("{} acked {} at {offset} {serial}", self.now.0, pending.request));
                 let handle = self.writers[c].config.handle;
                 let acked = AckedWrite {
                     client: c,
-                    id: wanted.request.client,
+                    id: pending.request.client,
                     handle,
                     offset,
-                    data: wanted.data,
+                    data: pending.data,
                     serial: serial.0,
                     append,
-                    begun_at: wanted.begun_at,
+                    begun_at: pending.begun_at,
                     acked_at: self.now,
-                    stamp: wanted.stamp,
+                    known_snapshot: pending.known_snapshot,
                 };
-                self.check_not_behind(&acked);
+                self.check_not_beyond_truncation(&acked);
                 self.acked.push(acked);
                 self.begin_next_write(c);
             }
             ClientChunkReply::Refused(refusal) => {
                 if matches!(refusal.code, Code::PieceMissing | Code::ChainBroken) {
-                    wanted.pushed = false;
-                    wanted.alone = true;
+                    pending.pushed = false;
+                    pending.primary_only = true;
                 }
-                let is_append = wanted.offset.is_none();
+                let is_append = pending.offset.is_none();
                 self.trace.push(format!("{} refused {refusal}", self.now.0));
                 let handle = self.writers[c].config.handle;
                 let for_good = match refusal.code {
@@ -228,9 +231,10 @@ impl World {
                 let is_awaited = store == self.index(self.writers[c].config.primary);
                 if refusal.code == Code::ClientEnded && is_awaited {
                     self.on_fenced(c);
-                    self.write_is_refused(c);
-                } else if for_good && is_awaited && (self.is_truncated(handle) || self.has_policies()) {
-                    self.write_is_refused(c);
+                    self.abandon_write(c);
+                } else if for_good && is_awaited && (self.is_truncated(handle) || self.uses_erasure_coding())
+                {
+                    self.abandon_write(c);
                 }
             }
             _ => {}
@@ -239,9 +243,9 @@ impl World {
 
     /// Gives up a write because the file was truncated, the chunk was sealed by its conversion, or the writer is fenced. No
     /// read may return its data. Only a snapshot may contain it, if the file still had the chunk when the write began.
-    fn write_is_refused(&mut self, c: usize) {
+    fn abandon_write(&mut self, c: usize) {
         let handle = self.writers[c].config.handle;
-        let write = self.writers[c].wanted.take().expect("it is refused");
+        let write = self.writers[c].pending.take().expect("it is refused");
         if self.is_dropped(handle) && self.length_in_file(handle, write.begun_at) > 0 {
             self.unknown.push((handle, self.range_of(handle, &write)));
         }
@@ -249,9 +253,9 @@ impl World {
     }
 
     fn begin_next_write(&mut self, c: usize) {
-        self.writers[c].rests_until = self.end_of_rest();
+        self.writers[c].idle_until = self.next_write_time();
         let delay = self.link_delay();
-        self.at(self.writers[c].rests_until + delay, Event::Client { client: c });
+        self.schedule(self.writers[c].idle_until + delay, Event::Client { client: c });
     }
 
     /// The bytes of a chunk that writes without an answer may have changed: those that were given up after a truncation,
@@ -261,7 +265,7 @@ impl World {
         let stranded =
             self.writers.iter().filter(|writer| writer.config.handle == handle && self.is_lost(handle));
         given_up
-            .chain(stranded.filter_map(|writer| Some(self.range_of(handle, writer.wanted.as_ref()?))))
+            .chain(stranded.filter_map(|writer| Some(self.range_of(handle, writer.pending.as_ref()?))))
             .collect()
     }
 
@@ -283,7 +287,7 @@ impl World {
     /// than the acknowledgement.
     pub(super) fn begin_read(&mut self) {
         let next = self.now + READ_EVERY;
-        self.at(next, Event::Read);
+        self.schedule(next, Event::Read);
         if self.acked.is_empty() {
             return;
         }
@@ -291,10 +295,10 @@ impl World {
         let (handle, at) = (acked.handle, acked.end() - 1);
         let byte = *acked.data.last().expect("not empty");
         let n = self.handles.iter().position(|h| *h == handle).expect("it is one of them");
-        if self.rng.random_bool(READERS_ASK) && !self.is_deleted(handle) {
-            self.remembered[n] = self.config(handle);
+        if self.rng.random_bool(CONFIG_REFRESH_CHANCE) && !self.is_deleted(handle) {
+            self.cached_configs[n] = self.config(handle);
         }
-        let config = self.remembered[n].clone();
+        let config = self.cached_configs[n].clone();
         let member = config.members[self.rng.random_range(0..config.members.len())];
         self.next_read += 1;
         self.reads.insert(self.next_read, PendingRead { at, byte, handle, member });
@@ -302,7 +306,7 @@ impl World {
         let msg = ClientChunk::Read { handle, offset: at, len: 1, stale: false };
         let input =
             Input::Client { conn, request: 0, epoch: config.epoch, snapshot: 0, msg, data: Bytes::new() };
-        self.tell(self.index(member), input);
+        self.send_input(self.index(member), input);
     }
 
     pub(super) fn on_read_reply(&mut self, conn: u64, msg: ClientChunkReply, data: Vec<Bytes>) {

@@ -15,7 +15,7 @@ use std::ops::Range;
 #[derive(Clone, Debug)]
 pub(super) struct ChunkClone {
     /// The original chunk, as the client saw it in the live tree or in a snapshot.
-    seen: ChunkHandle,
+    source: ChunkHandle,
     /// How much of the chunk belonged to its file, which may have been truncated.
     left: u64,
     to: ChunkConfig,
@@ -27,60 +27,71 @@ pub(super) struct ChunkClone {
     /// Whether the clone was added to its file.
     done: bool,
     /// Whether the operation has ended, successfully or not.
-    over: bool,
+    is_finished: bool,
 }
 
 /// Connections from this number on belong to clones.
-pub(super) const CLONERS: u64 = 1 << 50;
+pub(super) const FIRST_CLONE_CONN: u64 = 1 << 50;
 /// Probability that a request for a fork is sent twice.
-const SENT_TWICE: f64 = 0.8;
+const DUPLICATE_CHANCE: f64 = 0.8;
 /// Probability that an answer is lost.
-const ANSWERS_LOST: f64 = 0.4;
+const REPLY_LOSS_CHANCE: f64 = 0.4;
 /// Probability that a clone is made from a snapshot, in scenarios with truncations and snapshots.
-const OF_SNAPSHOTS: f64 = 0.4;
+const FROM_SNAPSHOT_CHANCE: f64 = 0.4;
 /// Time after which a client gives up, in milliseconds.
-const PATIENCE: Range<u64> = 20..4000;
+const TIMEOUT_MS: Range<u64> = 20..4000;
 /// Number of bytes that are written to a clone at the end.
-const WRITTEN: usize = 9000;
+const FINAL_WRITE_BYTES: usize = 9000;
 
 impl World {
     /// Creates a file with a clone of this chunk, or of its state in a snapshot. Does nothing if the masters
     /// have no leader.
     pub(super) fn begin_clone(&mut self, chunk: usize) {
-        let seen = self.handles[chunk % self.handles.len()];
+        let source = self.handles[chunk % self.handles.len()];
         let snapshot = self.snapshot_to_clone();
         let (number, since, until) =
-            snapshot.map_or((0, self.now, None), |(n, asked, told)| (n, asked, Some(told)));
-        let left = self.length_in_file(seen, since);
-        if !self.masters_lead() || self.is_lost(seen) || left == 0 {
+            snapshot.map_or((0, self.now, None), |(n, requested_at, told)| (n, requested_at, Some(told)));
+        let left = self.length_in_file(source, since);
+        if !self.has_leader() || self.is_lost(source) || left == 0 {
             return;
         }
         let clone = self.clones.len() as u64;
         let create = create(format!("/clone{clone}"), false);
         let MasterReply::AttrAndChunk { attr, .. } = self.mutate(create) else { panic!("no file") };
-        let begin = Mutation::BeginClone { of: seen, snapshot: number, file: attr.file, at: 0 };
+        let begin = Mutation::BeginClone { of: source, snapshot: number, file: attr.file, at: 0 };
         // This is refused if a replica is down.
         let MasterReply::Clone { of, to } = self.mutate(begin) else { return };
-        self.clones.push(ChunkClone { seen, left, to: to.clone(), since, until, done: false, over: false });
+        self.clones.push(ChunkClone {
+            source,
+            left,
+            to: to.clone(),
+            since,
+            until,
+            done: false,
+            is_finished: false,
+        });
         let (handle, number) = (of.handle, clone);
         let n = self.index(of.primary);
-        let life = self.life(n);
+        let incarnation = self.incarnation(n);
         let msg = ClientChunk::Fork { handle, to };
-        let (conn, epoch, data) = (CLONERS + number, of.epoch, Bytes::new());
+        let (conn, epoch, data) = (FIRST_CLONE_CONN + number, of.epoch, Bytes::new());
         let input = Input::Client { conn, request: number, epoch, snapshot: 0, msg, data };
-        if self.rng.random_bool(SENT_TWICE) {
-            let late = Span::from_ms(self.rng.random_range(0..PATIENCE.end));
-            self.at(self.now + late, Event::Step { store: n, life, input: Box::new(input.clone()) });
+        if self.rng.random_bool(DUPLICATE_CHANCE) {
+            let late = Span::from_ms(self.rng.random_range(0..TIMEOUT_MS.end));
+            self.schedule(
+                self.now + late,
+                Event::Step { store: n, incarnation, input: Box::new(input.clone()) },
+            );
         }
-        self.later(Event::Step { store: n, life, input: Box::new(input) });
-        let patience = Span::from_ms(self.rng.random_range(PATIENCE));
-        self.at(self.now + patience, Event::CloneOver { number });
+        self.schedule_soon(Event::Step { store: n, incarnation, input: Box::new(input) });
+        let patience = Span::from_ms(self.rng.random_range(TIMEOUT_MS));
+        self.schedule(self.now + patience, Event::CloneTimeout { number });
     }
 
     /// Handles the primary's answer.
     pub(super) fn on_fork_reply(&mut self, number: u64, msg: ClientChunkReply) {
         self.trace.push(format!("{} clone {number}: {msg:?}", self.now.0));
-        if self.rng.random_bool(ANSWERS_LOST) || !self.masters_lead() {
+        if self.rng.random_bool(REPLY_LOSS_CHANCE) || !self.has_leader() {
             return;
         }
         match msg {
@@ -96,31 +107,33 @@ impl World {
 
     /// Gives up a clone, because the client has waited long enough.
     pub(super) fn give_up_clone(&mut self, number: u64) {
-        match self.masters_lead() {
+        match self.has_leader() {
             true => self.end_clone(number, None),
-            false => self.at(self.now + Span::from_ms(PATIENCE.start), Event::CloneOver { number }),
+            false => {
+                self.schedule(self.now + Span::from_ms(TIMEOUT_MS.start), Event::CloneTimeout { number })
+            }
         }
     }
 
     fn end_clone(&mut self, number: u64, length: Option<u64>) {
         let clone = self.clones[number as usize].clone();
-        if clone.over {
+        if clone.is_finished {
             return;
         }
         let reply = self.mutate(Mutation::EndClone { to: clone.to.handle, length });
         let now = self.now;
         let clone = &mut self.clones[number as usize];
-        (clone.over, clone.done) = (true, matches!(reply, MasterReply::Chunk(_)));
+        (clone.is_finished, clone.done) = (true, matches!(reply, MasterReply::Chunk(_)));
         clone.until.get_or_insert(now);
     }
 
     /// An existing snapshot: its number, and when it was requested and finished.
     fn snapshot_to_clone(&mut self) -> Option<(u64, Time, Time)> {
-        if self.plan.options.truncations == 0 || !self.rng.random_bool(OF_SNAPSHOTS) {
+        if self.plan.options.truncations == 0 || !self.rng.random_bool(FROM_SNAPSHOT_CHANCE) {
             return None;
         }
         let there: Vec<_> =
-            self.taken.iter().filter_map(|t| Some((t.number, t.asked, t.finished_at?))).collect();
+            self.taken.iter().filter_map(|t| Some((t.number, t.requested_at, t.finished_at?))).collect();
         (!there.is_empty()).then(|| there[self.rng.random_range(0..there.len())])
     }
 
@@ -130,14 +143,14 @@ impl World {
     }
 
     pub(super) fn clones_are_over(&self) -> bool {
-        self.clones.iter().all(|c| c.over)
+        self.clones.iter().all(|c| c.is_finished)
     }
 
     /// Checks that each clone contains what the original had at some moment between request and answer, or in
     /// the snapshot.
     pub fn check_clones(&mut self) {
         for clone in self.clones.clone() {
-            let (of, to) = (clone.seen, clone.to.handle);
+            let (of, to) = (clone.source, clone.to.handle);
             if !clone.done || self.is_lost(to) {
                 continue;
             }
@@ -145,7 +158,7 @@ impl World {
             let what = format!("the clone {to} of {of}");
             let bytes = self.read_all(to, u64::MAX);
             let lefts = self.lengths_in_file(of, clone.since, until);
-            let first = lefts.iter().find_map(|left| self.serials_if(of, &bytes, *left));
+            let first = lefts.iter().find_map(|left| self.serials_matching(of, &bytes, *left));
             let upto =
                 first.unwrap_or_else(|| panic!("{what}: the original never had these {} bytes", bytes.len()));
             for a in self.acked.iter().filter(|a| a.handle == of) {
@@ -167,26 +180,26 @@ impl World {
     /// Checks that writes to a clone do not change the original.
     pub fn write_to_clones(&mut self) {
         for clone in self.clones.clone() {
-            let (of, to) = (clone.seen, clone.to.handle);
+            let (of, to) = (clone.source, clone.to.handle);
             if !clone.done || self.is_without_file(of) || self.is_lost(to) || self.plan.options.append {
                 continue;
             }
             let left = self.length_in_file(of, self.now);
             let (other, mut model) = (self.read_all(of, left), self.read_all(to, u64::MAX));
-            let len = model.len().min(WRITTEN);
+            let len = model.len().min(FINAL_WRITE_BYTES);
             let mut data = vec![0; len];
             self.rng.fill(&mut data[..]);
             let offset = self.rng.random_range(0..=model.len() - len);
             model[offset..offset + len].copy_from_slice(&data);
             let config = self.config(to);
-            self.writers[0] = Writer { config, wanted: None, left: 0, ..self.writers[0].clone() };
+            self.writers[0] = Writer { config, pending: None, left: 0, ..self.writers[0].clone() };
             self.writers[0].seq += 1;
             if self.masters.state.locks().fences().stopping(self.writers[0].id).is_some() {
                 self.on_fenced(0);
             }
             self.begin_write(0, Some(offset as u64), data.into());
-            self.later(Event::Client { client: 0 });
-            self.run_until("a write to a clone", |world| world.writers[0].wanted.is_none());
+            self.schedule_soon(Event::Client { client: 0 });
+            self.run_until("a write to a clone", |world| world.writers[0].pending.is_none());
             assert!(self.read_all(to, u64::MAX) == model, "{to} does not have what was written to it");
             assert!(self.read_all(of, left) == other, "{of} has what was written to its clone {to}");
         }

@@ -67,7 +67,7 @@ impl World {
     }
 
     /// A store reports its copy of a chunk as corrupt.
-    pub(super) fn damage_is_reported(&mut self, handle: ChunkHandle, store: StoreId) {
+    pub(super) fn on_damage_reported(&mut self, handle: ChunkHandle, store: StoreId) {
         let store = self.index(store);
         let of_copy = self.damages.iter_mut().filter(|d| (d.handle, d.store) == (handle, store));
         of_copy.for_each(|damage| damage.reports += 1);

@@ -2,7 +2,7 @@
 //! look at the store's validity table. P2: data that the table confirms must not be older than what was
 //! acknowledged before the read.
 
-use super::{AckedWrite, Event, LOCATORS, Time, World};
+use super::{AckedWrite, Event, FIRST_LOCATE_CONN, Time, World};
 use bytes::Bytes;
 use chunkserver_core::io::{FileRef, Input};
 use common::checksum::crc32c;
@@ -17,11 +17,11 @@ use std::collections::BTreeMap;
 const LOCATE_EVERY: Span = Span(7_000_000);
 /// How often each place is read, and the longest time until then, in nanoseconds.
 const READS: usize = 4;
-const LATER: u64 = 400_000_000;
+const READ_DELAY_NS_MAX: u64 = 400_000_000;
 /// Number of bytes compared, enough to tell any two writes apart.
-const COMPARED: u64 = 8;
+const COMPARED_BYTES: u64 = 8;
 /// Each read picks among this many most recently acknowledged writes.
-const RECENT: usize = 24;
+const RECENT_WRITES: usize = 24;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct ValidityTable {
@@ -48,91 +48,91 @@ impl ValidityTable {
         }
     }
 
-    fn says(&self, told: &DataLocation, now: Time) -> bool {
-        self.head.session == told.session
+    fn confirms(&self, location: &DataLocation, now: Time) -> bool {
+        self.head.session == location.session
             && now < self.head.until
-            && self.slots.get(&slot_of(told.handle)) == Some(&told.stamp)
+            && self.slots.get(&slot_of(location.handle)) == Some(&location.stamp)
     }
 }
 
 impl World {
     pub(super) fn begin_locate(&mut self) {
-        self.at(self.now + LOCATE_EVERY, Event::Locate);
+        self.schedule(self.now + LOCATE_EVERY, Event::Locate);
         let n = self.rng.random_range(0..self.handles.len());
-        let (handle, config) = (self.handles[n], self.remembered[n].clone());
+        let (handle, config) = (self.handles[n], self.cached_configs[n].clone());
         let member = config.members[self.rng.random_range(0..config.members.len())];
         let store = self.index(member);
         let ends = self.acked.iter().filter(|a| a.handle == handle).map(|a| a.offset + a.data.len() as u64);
         let end = ends.max().unwrap_or(1);
         let offset = self.rng.random_range(0..end);
-        let conn = LOCATORS + self.next_read;
+        let conn = FIRST_LOCATE_CONN + self.next_read;
         self.next_read += 1;
         self.locating.insert(conn, (handle, offset));
         let msg = ClientChunk::Locate { handle, offset, len: LOCATED_BYTES_MAX };
         let epoch = config.epoch;
         let input = Input::Client { conn, request: 0, epoch, snapshot: 0, msg, data: Bytes::new() };
-        self.tell(store, input);
+        self.send_input(store, input);
     }
 
-    pub(super) fn on_located(&mut self, store: usize, life: u64, conn: u64, msg: ClientChunkReply) {
+    pub(super) fn on_located(&mut self, store: usize, incarnation: u64, conn: u64, msg: ClientChunkReply) {
         let Some((handle, from)) = self.locating.remove(&conn) else { return };
         let ClientChunkReply::Located { session, token: stamp, len, places } = msg else { return };
         assert!(places.iter().all(SegmentRange::is_sound), "{places:?}");
-        let told = DataLocation { handle, session, stamp, from, len, places };
+        let location = DataLocation { handle, session, stamp, from, len, places };
         for _ in 0..READS {
-            let at = self.now + Span(self.rng.random_range(1..LATER));
-            self.at(at, Event::DirectRead { store, life, told: Box::new(told.clone()) });
+            let at = self.now + Span(self.rng.random_range(1..READ_DELAY_NS_MAX));
+            self.schedule(at, Event::DirectRead { store, incarnation, location: Box::new(location.clone()) });
         }
     }
 
-    pub(super) fn read_directly(&mut self, store: usize, life: u64, told: DataLocation) {
+    pub(super) fn read_directly(&mut self, store: usize, incarnation: u64, location: DataLocation) {
         // When the process ends, so does the connection, and the client notices. A paused process keeps its
         // connection.
-        let now = self.local(store);
+        let now = self.local_time(store);
         let server = &self.servers[store];
         // The outcome of writes to a chunk that is about to be deleted is unknown.
-        let is_of_use = server.validity_table.says(&told, now) && !self.is_dropped(told.handle);
-        if server.life != life || server.node.is_none() || !is_of_use {
+        let is_of_use = server.validity_table.confirms(&location, now) && !self.is_dropped(location.handle);
+        if server.incarnation != incarnation || server.node.is_none() || !is_of_use {
             return;
         }
         let inside = |a: &&AckedWrite| {
-            a.handle == told.handle
-                && a.data.len() as u64 >= COMPARED
-                && a.offset >= told.from
-                && a.offset + a.data.len() as u64 <= told.from + u64::from(told.len)
+            a.handle == location.handle
+                && a.data.len() as u64 >= COMPARED_BYTES
+                && a.offset >= location.from
+                && a.offset + a.data.len() as u64 <= location.from + u64::from(location.len)
         };
-        let recent: Vec<&AckedWrite> = self.acked.iter().rev().filter(inside).take(RECENT).collect();
+        let recent: Vec<&AckedWrite> = self.acked.iter().rev().filter(inside).take(RECENT_WRITES).collect();
         if recent.is_empty() {
             return;
         }
         let acked = recent[self.rng.random_range(0..recent.len())];
-        let at = acked.offset + self.rng.random_range(0..=acked.data.len() as u64 - COMPARED);
-        let Some(got) = self.bytes_at(store, &told, at) else {
+        let at = acked.offset + self.rng.random_range(0..=acked.data.len() as u64 - COMPARED_BYTES);
+        let Some(got) = self.bytes_at(store, &location, at) else {
             if self.has_damage() {
                 // A real client detects the checksum mismatch, and falls back to a read request.
                 return;
             }
             // The place contains other data by now, so the store must have removed the token from the table.
-            panic!("the validity table of {} confirms {told:?}, but the data does not match", server.id);
+            panic!("the validity table of {} confirms {location:?}, but the data does not match", server.id);
         };
         // The newest write that overlaps the range. A write without an acknowledgement may be there, too.
-        let touches = |offset: u64, len: usize| offset < at + COMPARED && at < offset + len as u64;
-        let covers = |offset: u64, len: usize| offset <= at && at + COMPARED <= offset + len as u64;
-        let same = self.acked.iter().filter(|a| a.handle == told.handle);
+        let touches = |offset: u64, len: usize| offset < at + COMPARED_BYTES && at < offset + len as u64;
+        let covers = |offset: u64, len: usize| offset <= at && at + COMPARED_BYTES <= offset + len as u64;
+        let same = self.acked.iter().filter(|a| a.handle == location.handle);
         let newest = same.filter(|a| touches(a.offset, a.data.len())).max_by_key(|a| a.serial);
         let newest = newest.expect("one was chosen");
-        let under_way = self.writers.iter().filter(|w| w.config.handle == told.handle);
-        let wanted = under_way.filter_map(|w| w.wanted.as_ref());
-        let disturbed = wanted.clone().any(|w| w.offset.is_some_and(|o| touches(o, w.data.len())));
+        let under_way = self.writers.iter().filter(|w| w.config.handle == location.handle);
+        let pending = under_way.filter_map(|w| w.pending.as_ref());
+        let disturbed = pending.clone().any(|w| w.offset.is_some_and(|o| touches(o, w.data.len())));
         if disturbed || !covers(newest.offset, newest.data.len()) {
             return;
         }
         let from = (at - newest.offset) as usize;
         assert_eq!(
             got,
-            newest.data[from..from + COMPARED as usize],
+            newest.data[from..from + COMPARED_BYTES as usize],
             "a direct read of {} at {at} from the disk of {} is older than the acknowledgement of {}",
-            told.handle,
+            location.handle,
             server.id,
             newest.serial
         );
@@ -141,9 +141,9 @@ impl World {
     }
 
     /// The compared bytes from a store's disk, if they match their checksums.
-    fn bytes_at(&self, store: usize, told: &DataLocation, at: u64) -> Option<Vec<u8>> {
-        let mut out = vec![0; COMPARED as usize];
-        for place in &told.places {
+    fn bytes_at(&self, store: usize, location: &DataLocation, at: u64) -> Option<Vec<u8>> {
+        let mut out = vec![0; COMPARED_BYTES as usize];
+        for place in &location.places {
             let (from, to) = (u64::from(place.offset), u64::from(place.offset + place.len));
             for (i, byte) in out.iter_mut().enumerate() {
                 let pos = at + i as u64;

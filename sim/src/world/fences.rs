@@ -93,7 +93,7 @@ impl World {
         let claimed = state.locks().claimed_by(holder);
         let is_locked =
             |handle| state.chunk(handle).is_some_and(|chunk| claimed.iter().any(|of| of.file == chunk.file));
-        for server in self.servers.iter().filter(|server| server.life == 1 && self.is_up(server.id)) {
+        for server in self.servers.iter().filter(|server| server.incarnation == 1 && self.is_up(server.id)) {
             let uncommitted = server.node.iter().flat_map(|node| node.uncommitted_fenced());
             let late = uncommitted.filter(|(id, handle)| stops(holder, *id) && is_locked(*handle)).count();
             assert_eq!(

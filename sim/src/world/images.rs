@@ -28,14 +28,14 @@ impl World {
             open(server.config.clone(), &mut disk).unwrap_or_else(|e| panic!("{}: {e}", server.id));
         let image = Box::new(DiskImage { disk, position: Stats::of(&recovered.store).log_position });
         self.faults_left += 1;
-        self.at(self.now + after, Event::SetBack { store, image });
+        self.schedule(self.now + after, Event::SetBack { store, image });
     }
 
     /// Kills a store, and starts it from the image.
     pub(super) fn set_back(&mut self, n: usize, image: Box<DiskImage>) {
         if !self.servers[n].lost {
             if !self.may_set_back(n, &image) {
-                return self.at(self.now + TRY_AGAIN, Event::SetBack { store: n, image });
+                return self.schedule(self.now + TRY_AGAIN, Event::SetBack { store: n, image });
             }
             self.kill(n, false, false);
             self.trace.push(format!("{} set {n} back to {}", self.now.0, image.position));
@@ -54,8 +54,8 @@ impl World {
         let recorded = self.masters.state.position_of(uuid(n));
         let is_alone = self.plan.options.positions_unreported;
         (is_alone || image.position < recorded || image.position >= position)
-            && self.masters_lead()
-            && !self.is_deaf(n)
+            && self.has_leader()
+            && !self.is_cut_off_from_masters(n)
     }
 
     fn log_position(&self, n: usize) -> Option<u64> {

@@ -12,58 +12,70 @@ use rand::RngExt;
 impl World {
     /// Sends a store's heartbeat, and schedules the next one.
     pub(super) fn send_heartbeat(&mut self, n: usize, session: SessionId) {
-        let life = self.servers[n].life;
+        let incarnation = self.servers[n].incarnation;
         if self.servers[n].session != session {
             return;
         }
         let early = Span(self.rng.random_range(0..Span::from_ms(HEARTBEAT_MS).0 / 4));
         let next = self.now + Span::from_ms(HEARTBEAT_MS) - early;
-        self.at(next, Event::SendHeartbeat { store: n, life, session });
+        self.schedule(next, Event::SendHeartbeat { store: n, incarnation, session });
         self.send_one_heartbeat(n, session);
     }
 
     /// Sends a heartbeat without scheduling the next one.
     pub(super) fn send_one_heartbeat(&mut self, n: usize, session: SessionId) {
-        let life = self.servers[n].life;
+        let incarnation = self.servers[n].incarnation;
         if self.servers[n].session != session {
             return;
         }
-        let sent = self.local(n);
+        let sent = self.local_time(n);
         let confirmed = self.servers[n].done.clone();
         let snapshot = self.servers[n].node.as_ref().map_or(0, |node| node.snapshot());
         let fences = self.servers[n].fences.clone();
-        self.later(Event::Heartbeat { store: n, life, session, sent, confirmed, snapshot, fences });
+        self.schedule_soon(Event::Heartbeat {
+            store: n,
+            incarnation,
+            session,
+            sent,
+            confirmed,
+            snapshot,
+            fences,
+        });
     }
 
     /// The masters send a store the answer to its heartbeat.
     pub(super) fn answer_heartbeat(&mut self, n: usize, answer: HeartbeatAnswer) {
-        let life = self.servers[n].life;
-        self.later(Event::HeartbeatAnswer { store: n, life, answer: Box::new(answer) });
+        let incarnation = self.servers[n].incarnation;
+        self.schedule_soon(Event::HeartbeatAnswer { store: n, incarnation, answer: Box::new(answer) });
     }
 
     pub(super) fn on_heartbeat_answer(&mut self, n: usize, answer: HeartbeatAnswer) {
-        if !self.is_deaf(n) {
+        if !self.is_cut_off_from_masters(n) {
             self.step(n, Input::HeartbeatAnswered(answer));
         }
     }
 
     /// A renewal has taken effect. The next heartbeat reports it.
     pub(super) fn on_renewed(&mut self, n: usize, renewed: Renewed) {
-        (self.servers[n].done, self.servers[n].heard) = (renewed.removals, renewed.heard);
+        (self.servers[n].done, self.servers[n].truncation_cursor) = (renewed.removals, renewed.heard);
         if renewed.session == self.servers[n].session {
             self.servers[n].fences = renewed.fences;
         }
         // Only jobs and fences need early heartbeats. In other runs, early heartbeats would just make races
         // rarer.
         if let Some(after) =
-            renewed.next_heartbeat.filter(|_| self.has_policies() || self.plan.options.fences > 0)
+            renewed.next_heartbeat.filter(|_| self.uses_erasure_coding() || self.plan.options.fences > 0)
             && self.servers[n].early_heartbeat <= self.now
         {
             let at = self.now + after.max(Span::from_ms(HEARTBEAT_COPYING_MS));
             self.servers[n].early_heartbeat = at;
-            self.at(
+            self.schedule(
                 at,
-                Event::EarlyHeartbeat { store: n, life: self.servers[n].life, session: renewed.session },
+                Event::EarlyHeartbeat {
+                    store: n,
+                    incarnation: self.servers[n].incarnation,
+                    session: renewed.session,
+                },
             );
         }
     }
@@ -71,7 +83,7 @@ impl World {
     /// Takes a store with a hung disk out of service until the disk recovers. Unlike a real store, it does
     /// not check that other disks are healthier, since correctness does not depend on that.
     pub(super) fn self_fence(&mut self, n: usize) {
-        if self.now < self.servers[n].hung_until && self.masters_lead() && !self.is_deaf(n) {
+        if self.now < self.servers[n].hung_until && self.has_leader() && !self.is_cut_off_from_masters(n) {
             self.step(n, Input::EndSession);
         }
     }
@@ -79,10 +91,10 @@ impl World {
     /// The store has ended its lease, so the masters may end it, too.
     pub(super) fn on_session_over(&mut self, n: usize, session: SessionId) {
         let server = &mut self.servers[n];
-        let (store, hung_until, life) = (server.id, server.hung_until, server.life);
+        let (store, hung_until, incarnation) = (server.id, server.hung_until, server.incarnation);
         server.session = SessionId(0);
         self.apply(Command::StoreDown { store, session });
-        self.tell(n, Input::SelfFenced);
-        self.at(hung_until + Span(1), Event::Register { store: n, life });
+        self.send_input(n, Input::SelfFenced);
+        self.schedule(hung_until + Span(1), Event::Register { store: n, incarnation });
     }
 }

@@ -2,8 +2,8 @@
 //! (`master_core::leader`), which are carried out at once.
 
 use super::damage::CorruptCopies;
-use super::recovery::Kept;
-use super::{Event, LATE_BY, World};
+use super::recovery::StateHistory;
+use super::{Event, LATE_DELAY_NS, World};
 use chunkserver_core::io::{Input, MasterQuery, QueryKind};
 use chunkserver_core::renewal::HeartbeatAnswer;
 use common::fence::EnforcedFences;
@@ -19,15 +19,15 @@ use master_core::{Answer, Command, Decision, FailureReport, LogCommand, Metadata
 use rand::RngExt;
 
 /// Time after which a request to the masters is given up, and pause before it is repeated.
-const ASK_LIMIT: Span = Span::from_ms(5000);
-const ASK_AGAIN: Span = Span::from_ms(50);
+const REQUEST_TIMEOUT: Span = Span::from_ms(5000);
+const RETRY_INTERVAL: Span = Span::from_ms(50);
 /// Probability that an answer is lost.
-const ANSWERS_LOST: f64 = 0.02;
+const REPLY_LOSS_CHANCE: f64 = 0.02;
 /// Probability that an answer is late.
-const ANSWERS_LATE: f64 = 0.02;
+const LATE_REPLY_CHANCE: f64 = 0.02;
 /// Probabilities that a chunk is moved at random, and that a copy or move is aborted at random.
-const MOVES: f64 = 0.002;
-const GIVEN_UP: f64 = 0.01;
+const MOVE_CHANCE: f64 = 0.002;
+const ABORT_CHANCE: f64 = 0.01;
 /// Copies are aborted at random for this long after the last fault, in milliseconds. Like all faults, that has to end: on a busy
 /// link, a chunk with many extents can take longer to copy than any attempt is allowed to last.
 const DISTURBED_FOR_MS: u64 = 20_000;
@@ -51,7 +51,7 @@ pub(super) struct Masters {
     pub repairs: Repairs,
     pub conversions: Conversions,
     /// Earlier states, kept only if the plan includes a loss of all masters.
-    pub kept: Kept,
+    pub history: StateHistory,
 }
 
 impl Masters {
@@ -90,16 +90,16 @@ impl World {
     }
 
     /// Declares a store lost, as soon as the masters have a leader and know that the store is down.
-    pub(super) fn give_up(&mut self, n: usize) {
+    pub(super) fn declare_lost(&mut self, n: usize) {
         let store = self.servers[n].id;
-        if !self.masters_lead() || self.is_up(store) {
-            return self.at(self.now + ASK_AGAIN, Event::GiveUp { store: n });
+        if !self.has_leader() || self.is_up(store) {
+            return self.schedule(self.now + RETRY_INTERVAL, Event::DeclareLost { store: n });
         }
         self.trace.push(format!("{} give up {n}", self.now.0));
         assert_eq!(self.mutate(Mutation::DeclareLost { store }), MasterReply::Done);
     }
 
-    pub(super) fn masters_lead(&self) -> bool {
+    pub(super) fn has_leader(&self) -> bool {
         self.now >= self.masters.away_until
     }
 
@@ -132,14 +132,14 @@ impl World {
 
     /// A store requests a lease, until a leader receives the request.
     pub(super) fn register(&mut self, n: usize) {
-        let (id, life) = (self.servers[n].id, self.servers[n].life);
-        if !self.masters_lead() || self.is_deaf(n) {
-            return self.at(self.now + ASK_AGAIN, Event::Register { store: n, life });
+        let (id, incarnation) = (self.servers[n].id, self.servers[n].incarnation);
+        if !self.has_leader() || self.is_cut_off_from_masters(n) {
+            return self.schedule(self.now + RETRY_INTERVAL, Event::Register { store: n, incarnation });
         }
         if !self.compare_position(n) {
             return;
         }
-        let known = life > 1 || self.servers[n].session != SessionId(0);
+        let known = incarnation > 1 || self.servers[n].session != SessionId(0);
         let register = self.registration(n, known.then_some(id));
         let Reply::Store(StoreReply::Registered { store, session, next_chunk, .. }) =
             self.apply(Command::Register(register))
@@ -158,7 +158,7 @@ impl World {
         if self.plan.options.inventories {
             self.step(n, Input::BeginInventories);
         }
-        self.later(Event::SendHeartbeat { store: n, life, session });
+        self.schedule_soon(Event::SendHeartbeat { store: n, incarnation, session });
     }
 
     /// Handles a heartbeat at the leader.
@@ -171,8 +171,8 @@ impl World {
         known: u64,
         fences: EnforcedFences,
     ) {
-        let (store, life) = (self.servers[n].id, self.servers[n].life);
-        if !self.masters_lead() || self.is_deaf(n) {
+        let (store, incarnation) = (self.servers[n].id, self.servers[n].incarnation);
+        if !self.has_leader() || self.is_cut_off_from_masters(n) {
             return;
         }
         self.report_position(n, session);
@@ -188,7 +188,7 @@ impl World {
         };
         let heartbeat = Heartbeat {
             beat,
-            heard: self.servers[n].heard,
+            heard: self.servers[n].truncation_cursor,
             access: None,
             knows_strips: true,
             fences: Some(fences),
@@ -201,7 +201,7 @@ impl World {
         let Some(Renewed { renewal, heard, truncated, jobs, fences }) =
             leader.renew(state, self.now, &heartbeat)
         else {
-            return self.later(Event::Lapsed { store: n, life, session });
+            return self.schedule_soon(Event::LeaseExpired { store: n, incarnation, session });
         };
         self.finish_snapshots();
         self.answer_heartbeat(n, HeartbeatAnswer { session, sent, renewal, truncated, heard, jobs, fences });
@@ -211,36 +211,36 @@ impl World {
 
     /// Handles a request of a store to the masters. It is answered, lost or given up.
     pub(super) fn on_store_request(&mut self, n: usize, session: SessionId, ask: MasterQuery, since: Time) {
-        let life = self.servers[n].life;
-        if self.now.since(since) > ASK_LIMIT {
+        let incarnation = self.servers[n].incarnation;
+        if self.now.since(since) > REQUEST_TIMEOUT {
             return self.step(n, ask.unanswered());
         }
-        let again = Event::Ask { store: n, life, session, ask, since };
-        if !self.masters_lead() || self.is_deaf(n) {
-            return self.at(self.now + ASK_AGAIN, again);
+        let again = Event::MasterRequest { store: n, incarnation, session, ask, since };
+        if !self.has_leader() || self.is_cut_off_from_masters(n) {
+            return self.schedule(self.now + RETRY_INTERVAL, again);
         }
         let reply = match self.answer(self.servers[n].id, session, ask) {
             StoreReply::Config(config) => StoreReply::Config(self.with_wait(config)),
             reply => reply,
         };
         let input = ask.answer(reply, Span(0));
-        if self.rng.random_bool(ANSWERS_LOST) {
-            return self.at(self.now + ASK_AGAIN, again);
+        if self.rng.random_bool(REPLY_LOSS_CHANCE) {
+            return self.schedule(self.now + RETRY_INTERVAL, again);
         }
-        let answer = |input| Event::Step { store: n, life, input: Box::new(input) };
-        if self.plan.options.late_answers && self.rng.random_bool(ANSWERS_LATE) {
-            let late = self.now + Span(self.rng.random_range(LATE_BY));
-            return match late.since(since) > ASK_LIMIT {
-                true => self.at(since + ASK_LIMIT, answer(ask.unanswered())),
-                false => self.at(late, answer(input)),
+        let answer = |input| Event::Step { store: n, incarnation, input: Box::new(input) };
+        if self.plan.options.late_answers && self.rng.random_bool(LATE_REPLY_CHANCE) {
+            let late = self.now + Span(self.rng.random_range(LATE_DELAY_NS));
+            return match late.since(since) > REQUEST_TIMEOUT {
+                true => self.schedule(since + REQUEST_TIMEOUT, answer(ask.unanswered())),
+                false => self.schedule(late, answer(input)),
             };
         }
-        self.later(answer(input));
+        self.schedule_soon(answer(input));
     }
 
     /// Handles a request that has already timed out at the store, and discards the reply.
-    pub(super) fn on_request_given_up(&mut self, n: usize, session: SessionId, ask: MasterQuery) {
-        if self.masters_lead() {
+    pub(super) fn on_abandoned_request(&mut self, n: usize, session: SessionId, ask: MasterQuery) {
+        if self.has_leader() {
             self.answer(self.servers[n].id, session, ask);
         }
     }
@@ -300,7 +300,7 @@ impl World {
     }
 
     /// Handles a client's report that a primary does not answer, and returns the new configuration.
-    pub(super) fn primary_is_silent(&mut self, handle: ChunkHandle) -> ChunkConfig {
+    pub(super) fn report_silent_primary(&mut self, handle: ChunkHandle) -> ChunkConfig {
         let config = self.config(handle);
         let Masters { state, leader, .. } = &mut self.masters;
         let decision = leader.on_silent_primary(self.now, state, handle, config.epoch);
@@ -329,7 +329,7 @@ impl World {
     fn on_corruption(&mut self, handle: ChunkHandle, store: StoreId, epoch: Epoch) -> StoreReply {
         let may_lack_data = self.has_damage() || self.plan.options.positions_unreported;
         assert!(may_lack_data, "{store} reports corrupt data of {handle}, although there is none");
-        self.damage_is_reported(handle, store);
+        self.on_damage_reported(handle, store);
         let Masters { state, leader, corrupt, .. } = &mut self.masters;
         corrupt.on_report(self.now, handle, store);
         let corrupt = corrupt.of(self.now, handle);
@@ -368,10 +368,10 @@ impl World {
     // --- background tasks ------------------------------------------------------------------
 
     /// The leader's background tasks.
-    pub(super) fn tend(&mut self) {
+    pub(super) fn leader_tick(&mut self) {
         let next = self.now + Span::from_ms(self.rng.random_range(5..40));
-        self.at(next, Event::Tend);
-        if !self.masters_lead() {
+        self.schedule(next, Event::LeaderTick);
+        if !self.has_leader() {
             return;
         }
         self.keep_state();
@@ -388,7 +388,7 @@ impl World {
         if self.plan.options.deletions > 0 {
             self.expire();
         }
-        if self.has_policies() {
+        if self.uses_erasure_coding() {
             self.convert();
         }
         self.repair();
@@ -436,12 +436,12 @@ impl World {
     fn disturb_repairs(&mut self) {
         let goes_on = self.ms() < self.plan.options.span_ms + DISTURBED_FOR_MS;
         for (handle, repair) in self.masters.state.repairs().collect::<Vec<_>>() {
-            if self.rng.random_bool(GIVEN_UP) && goes_on {
+            if self.rng.random_bool(ABORT_CHANCE) && goes_on {
                 self.apply(Command::EndRepair { handle, attempt: repair.attempt });
             }
         }
         for (handle, _) in self.masters.state.moving().collect::<Vec<_>>() {
-            if self.masters.state.repair(handle).is_none() && self.rng.random_bool(GIVEN_UP) {
+            if self.masters.state.repair(handle).is_none() && self.rng.random_bool(ABORT_CHANCE) {
                 self.apply(Command::EndMove { handle });
             }
         }
@@ -450,9 +450,9 @@ impl World {
         }
         let forks: Vec<ChunkHandle> = self.masters.state.forks().collect();
         for handle in self.handles.clone().into_iter().chain(forks).chain(self.cloned()) {
-            let is_well =
+            let is_healthy =
                 !self.is_deleted(handle) && !self.is_lost(handle) && !self.masters.state.needs_repair(handle);
-            if is_well && self.rng.random_bool(MOVES) {
+            if is_healthy && self.rng.random_bool(MOVE_CHANCE) {
                 let config = self.config(handle);
                 if config.members.len() < self.servers.len() {
                     let from = config.members[self.rng.random_range(0..config.members.len())];

@@ -1,7 +1,7 @@
 //! Simulates readers of ranges that can span several strips. They remember the stores of a chunk for long. P2: an answer
 //! is whole, and contains everything that was acknowledged before the read began.
 
-use super::{Event, READERS_ASK, World};
+use super::{CONFIG_REFRESH_CHANCE, Event, World};
 use bytes::Bytes;
 use chunkserver_core::io::Input;
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
@@ -10,12 +10,12 @@ use rand::RngExt;
 use std::ops::Range;
 
 /// Connections from this number on belong to range readers.
-pub(super) const RANGE_READERS: u64 = 1 << 54;
+pub(super) const FIRST_RANGE_READ_CONN: u64 = 1 << 54;
 const READ_EVERY: Span = Span::from_ms(12);
 /// Maximum length of a read in bytes.
 const LENGTH_MAX: u64 = 12_000;
 /// A read begins in one of this many latest acknowledged writes of its chunk.
-const RECENT: usize = 6;
+const RECENT_WRITES: usize = 6;
 
 /// A read in progress.
 pub(super) struct RangeRead {
@@ -27,27 +27,27 @@ pub(super) struct RangeRead {
 
 impl World {
     pub(super) fn begin_range_read(&mut self) {
-        self.at(self.now + READ_EVERY, Event::RangeRead);
+        self.schedule(self.now + READ_EVERY, Event::RangeRead);
         let n = self.rng.random_range(0..self.handles.len());
         let handle = self.handles[n];
         let recent: Vec<_> =
-            self.acked.iter().rev().filter(|acked| acked.handle == handle).take(RECENT).collect();
+            self.acked.iter().rev().filter(|acked| acked.handle == handle).take(RECENT_WRITES).collect();
         if recent.is_empty() {
             return;
         }
         let acked = recent[self.rng.random_range(0..recent.len())];
         let offset = self.rng.random_range(acked.offset..acked.end());
         let range = offset..offset + self.rng.random_range(1..=LENGTH_MAX);
-        if self.rng.random_bool(3.0 * READERS_ASK) && !self.is_deleted(handle) {
-            self.remembered[n] = self.config(handle);
+        if self.rng.random_bool(3.0 * CONFIG_REFRESH_CHANCE) && !self.is_deleted(handle) {
+            self.cached_configs[n] = self.config(handle);
         }
-        let config = &self.remembered[n];
+        let config = &self.cached_configs[n];
         let (store, epoch) = (config.members[self.rng.random_range(0..config.members.len())], config.epoch);
         let msg = ClientChunk::Read { handle, offset, len: (range.end - offset) as u32, stale: false };
         self.next_read += 1;
-        let conn = RANGE_READERS + self.next_read;
+        let conn = FIRST_RANGE_READ_CONN + self.next_read;
         self.range_reads.insert(conn, RangeRead { handle, store, range, begun_at: self.now });
-        self.tell(
+        self.send_input(
             self.index(store),
             Input::Client { conn, request: 0, epoch, snapshot: 0, msg, data: Bytes::new() },
         );
@@ -81,7 +81,7 @@ impl World {
         }
         // Later writes may be there already. Appends that have no answer yet can lie between the others.
         let writers = self.writers.iter().filter(|writer| writer.config.handle == handle);
-        let under_way = writers.filter_map(|writer| Some(self.range_of(handle, writer.wanted.as_ref()?)));
+        let under_way = writers.filter_map(|writer| Some(self.range_of(handle, writer.pending.as_ref()?)));
         let later = since.iter().map(|acked| acked.offset as usize..acked.end() as usize);
         for open in under_way.chain(later).chain(self.unknown_ranges(handle)) {
             let part = within(open.start as u64).min(length)..within(open.end as u64).min(length);

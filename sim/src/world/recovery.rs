@@ -8,16 +8,16 @@ use master_core::Metadata;
 use master_core::recovery::Survey;
 
 /// Delay before the recovery surveys the stores. By then, all messages of the lost masters have arrived.
-const LOST_FOR: Span = Span::from_ms(6000);
+const RECOVERY_DELAY: Span = Span::from_ms(6000);
 /// Pause before it is checked again whether all stores answer.
-const ASK_AGAIN: Span = Span::from_ms(50);
+const RETRY_INTERVAL: Span = Span::from_ms(50);
 
 impl World {
     /// Keeps the present state of the masters for a later recovery.
     pub(super) fn keep_state(&mut self) {
         if self.plan.options.recoveries > 0 {
-            let Masters { state, kept, .. } = &mut self.masters;
-            kept.push((self.now, state.clone()));
+            let Masters { state, history, .. } = &mut self.masters;
+            history.push((self.now, state.clone()));
         }
     }
 
@@ -33,30 +33,31 @@ impl World {
             self.servers[*n].lost = true;
         }
         let before = self.now.0.saturating_sub(Span::from_ms(behind_ms).0);
-        let kept = self.masters.kept.iter().rev().find(|(at, _)| at.0 <= before);
-        if let Some((_, state)) = kept.filter(|_| behind_ms > 0) {
+        let history = self.masters.history.iter().rev().find(|(at, _)| at.0 <= before);
+        if let Some((_, state)) = history.filter(|_| behind_ms > 0) {
             self.masters.state = state.clone();
         }
-        self.at(self.now + LOST_FOR, Event::Recover);
+        self.schedule(self.now + RECOVERY_DELAY, Event::Recover);
     }
 
     /// Recovers a new master from the old state, as soon as all surviving stores can report their chunks.
     pub(super) fn recover_masters(&mut self) {
         let answers = |n: &usize| {
             let server = &self.servers[*n];
-            server.lost || server.node.is_some() && server.paused.is_none() && !self.is_deaf(*n)
+            server.lost
+                || server.node.is_some() && server.paused.is_none() && !self.is_cut_off_from_masters(*n)
         };
         if !(0..self.servers.len()).all(|n| answers(&n)) {
-            return self.at(self.now + ASK_AGAIN, Event::Recover);
+            return self.schedule(self.now + RETRY_INTERVAL, Event::Recover);
         }
         let lost: Vec<StoreId> = self.servers.iter().filter(|s| s.lost).map(|s| s.id).collect();
         let survey = self.survey();
-        let Masters { state, away_until, leader, repairs, conversions, kept, .. } = &mut self.masters;
+        let Masters { state, away_until, leader, repairs, conversions, history, .. } = &mut self.masters;
         let done = state.recover(survey, &lost, 0).expect("the lost stores are known");
         state.check();
         *away_until = self.now;
         leader.begin_if_new(leader.term() + 1, self.now, state.clock_ns());
-        (*repairs, *conversions, *kept) = Default::default();
+        (*repairs, *conversions, *history) = Default::default();
         self.trace.push(format!("{} recovered {done:?}", self.now.0));
     }
 
@@ -78,4 +79,4 @@ impl World {
 }
 
 /// The states from which the masters can be recovered, and the time of each.
-pub(super) type Kept = Vec<(Time, Metadata)>;
+pub(super) type StateHistory = Vec<(Time, Metadata)>;

@@ -13,7 +13,7 @@ pub(super) struct SnapshotRecord {
     pub(super) number: u64,
     name: Vec<u8>,
     /// When the snapshot was requested.
-    pub(super) asked: Time,
+    pub(super) requested_at: Time,
     /// When all stores knew of the snapshot, and the client got the answer.
     pub(super) finished_at: Option<Time>,
 }
@@ -21,18 +21,23 @@ pub(super) struct SnapshotRecord {
 impl World {
     /// Takes a snapshot of the root directory. Does nothing if the masters have no leader.
     pub(super) fn take_snapshot(&mut self) {
-        if !self.masters_lead() {
+        if !self.has_leader() {
             return;
         }
         let name = format!("s{}", self.masters.state.last_snapshot() + 1).into_bytes();
         let mutation = Mutation::Snapshot { path: b"/".to_vec(), name: name.clone() };
         let MasterReply::Snapshots(list) = self.mutate(mutation) else { panic!("no snapshot") };
-        self.taken.push(SnapshotRecord { number: list[0].number, name, asked: self.now, finished_at: None });
+        self.taken.push(SnapshotRecord {
+            number: list[0].number,
+            name,
+            requested_at: self.now,
+            finished_at: None,
+        });
     }
 
     /// Deletes the oldest snapshot. Does nothing if the masters have no leader.
     pub(super) fn delete_snapshot(&mut self) {
-        if self.masters_lead() && !self.taken.is_empty() {
+        if self.has_leader() && !self.taken.is_empty() {
             let name = self.taken.remove(0).name;
             let deleted = self.mutate(Mutation::DeleteSnapshot { path: b"/".to_vec(), name });
             assert_eq!(deleted, MasterReply::Done);
@@ -57,7 +62,7 @@ impl World {
         for taken in self.taken.clone() {
             let mut upto = BTreeMap::new();
             for handle in self.handles.clone() {
-                let left = self.length_in_file(handle, taken.asked);
+                let left = self.length_in_file(handle, taken.requested_at);
                 if left == 0 {
                     continue;
                 }
@@ -66,7 +71,7 @@ impl World {
                     continue;
                 }
                 let bytes = self.read_all(fork, left);
-                let serials = self.serials_if(handle, &bytes, left).unwrap_or_else(|| {
+                let serials = self.serials_matching(handle, &bytes, left).unwrap_or_else(|| {
                     panic!("snapshot {}: {handle} never had these {} bytes", taken.number, bytes.len())
                 });
                 upto.insert(handle, serials);
@@ -76,10 +81,11 @@ impl World {
             let surely = |a: &AckedWrite| a.serial <= upto[&a.handle].0;
             for a in self.acked.iter().filter(|a| upto.contains_key(&a.handle)) {
                 let what = format!("snapshot {} and the write {} of {}", taken.number, a.serial, a.handle);
-                if a.acked_at < taken.asked {
+                if a.acked_at < taken.requested_at {
                     assert!(within(a), "{what}: it was acknowledged before the request, and is missing");
                 }
-                if a.stamp >= taken.number || taken.finished_at.is_some_and(|told| a.begun_at > told) {
+                if a.known_snapshot >= taken.number || taken.finished_at.is_some_and(|told| a.begun_at > told)
+                {
                     assert!(!surely(a), "{what}: it was begun after the snapshot, and is included");
                 }
                 let same = self.acked.iter().filter(|b| b.client == a.client && b.acked_at < a.begun_at);
@@ -94,7 +100,12 @@ impl World {
 
     /// Finds the sequence numbers up to which the acknowledged writes give exactly this content: the first
     /// and the last possible one. `None` if the chunk never had this content.
-    pub(super) fn serials_if(&self, handle: ChunkHandle, bytes: &[u8], left: u64) -> Option<(u64, u64)> {
+    pub(super) fn serials_matching(
+        &self,
+        handle: ChunkHandle,
+        bytes: &[u8],
+        left: u64,
+    ) -> Option<(u64, u64)> {
         let unknown = self.unknown_ranges(handle);
         let longest = unknown.iter().map(|range| range.end).max().unwrap_or(0);
         let is_so = |model: &[u8]| {

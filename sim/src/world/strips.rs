@@ -2,7 +2,7 @@
 //! this succeeds at times. Writes and slow requests are aimed at the last steps of a conversion, which last only milliseconds.
 
 use super::masters::Masters;
-use super::{Event, SLOW_MASTERS, World};
+use super::{Event, SLOW_MASTERS_NS, World};
 use chunkserver_core::io::{FileRef, MasterQuery, QueryKind};
 use chunkserver_core::strips_of;
 use common::limits::BLOCK_BYTES;
@@ -15,20 +15,20 @@ use master_core::{Command, Job, JobPlan};
 use rand::RngExt;
 
 /// Probability that a writer pauses after a write, and the longest pause.
-const RESTS: f64 = 0.6;
-const REST_MS: u64 = 1500;
+const IDLE_CHANCE: f64 = 0.6;
+const IDLE_MS_MAX: u64 = 1500;
 /// Probabilities that a writer begins by filling its chunk, since sparse ones are not coded, and that the strips are then
 /// longer than one fragment.
-const FILLS: f64 = 0.8;
-const LONG: f64 = 0.02;
+const FILL_CHANCE: f64 = 0.8;
+const LONG_FILL_CHANCE: f64 = 0.02;
 /// Probabilities that the writers of a chunk resume early when a strip is complete, and when the switch is requested.
 const WOKEN_BY_STRIP: f64 = 0.04;
 const WOKEN_BY_SWITCH: f64 = 0.3;
 /// Probabilities that a request about a job is slow, and that it fails at the store but reaches the masters later.
-const SLOW: f64 = 0.05;
-const SLOW_SWITCH: f64 = 0.2;
-const SLOW_END: f64 = 0.7;
-const GIVEN_UP: f64 = 0.5;
+const SLOW_CHANCE: f64 = 0.05;
+const SLOW_SWITCH_CHANCE: f64 = 0.2;
+const SLOW_ABORT_CHANCE: f64 = 0.7;
+const ABORT_CHANCE: f64 = 0.5;
 /// New conversions start only for this long after the last fault, since a conversion that saves no space
 /// would be retried for ever.
 const CONVERTED_FOR_MS: u64 = 1000;
@@ -42,7 +42,7 @@ const LIMITS: ConversionLimits = ConversionLimits {
 
 impl World {
     /// Whether chunks may be coded in this run.
-    pub(super) fn has_policies(&self) -> bool {
+    pub(super) fn uses_erasure_coding(&self) -> bool {
         self.plan.options.policies > 0
     }
 
@@ -50,7 +50,7 @@ impl World {
     pub(super) fn set_policy(&mut self, code: Option<&str>) {
         let on =
             |code: &str| ErasurePolicy::On { code: code.parse().expect("the plan is valid"), after_ms: 0 };
-        if self.masters_lead() {
+        if self.has_leader() {
             let policy = Some(code.map_or(ErasurePolicy::Off, on));
             self.mutate(Mutation::SetErasure { path: b"/".to_vec(), policy });
         }
@@ -99,16 +99,18 @@ impl World {
 
     /// The length of a writer's first write, if that fills the beginning of its chunk.
     pub(super) fn first_write(&mut self, client: usize) -> Option<usize> {
-        let fills = self.has_policies() && self.writers[client].seq == 1 && self.rng.random_bool(FILLS);
-        let is_long = fills && self.rng.random_bool(LONG);
+        let fills =
+            self.uses_erasure_coding() && self.writers[client].seq == 1 && self.rng.random_bool(FILL_CHANCE);
+        let is_long = fills && self.rng.random_bool(LONG_FILL_CHANCE);
         fills.then(|| self.rng.random_range(if is_long { 500_000..900_000 } else { 60_000..130_000 }))
     }
 
     /// The time at which a writer that has completed a write begins its next one.
-    pub(super) fn end_of_rest(&mut self) -> Time {
-        let rests =
-            self.has_policies() && self.ms() < self.plan.options.span_ms && self.rng.random_bool(RESTS);
-        if rests { self.now + Span::from_ms(self.rng.random_range(0..REST_MS)) } else { self.now }
+    pub(super) fn next_write_time(&mut self) -> Time {
+        let rests = self.uses_erasure_coding()
+            && self.ms() < self.plan.options.span_ms
+            && self.rng.random_bool(IDLE_CHANCE);
+        if rests { self.now + Span::from_ms(self.rng.random_range(0..IDLE_MS_MAX)) } else { self.now }
     }
 
     /// Injects faults around a store's request about an erasure coding job. Returns whether it has scheduled
@@ -121,11 +123,11 @@ impl World {
             } => {
                 panic!("{} gives up the job of {}: {why:?}", self.servers[n].id, ask.handle)
             }
-            QueryKind::Job { report: JobReport::Built, .. } => (WOKEN_BY_STRIP, SLOW),
+            QueryKind::Job { report: JobReport::Built, .. } => (WOKEN_BY_STRIP, SLOW_CHANCE),
             // Delay the failure report often, so that a switch request in flight can overtake it.
-            QueryKind::Job { report: JobReport::GaveUp(_), .. } => (0.0, SLOW_END),
-            QueryKind::Switch { .. } => (WOKEN_BY_SWITCH, SLOW_SWITCH),
-            QueryKind::Job { .. } | QueryKind::Uncode { .. } | QueryKind::ConfirmCoded => (0.0, SLOW),
+            QueryKind::Job { report: JobReport::GaveUp(_), .. } => (0.0, SLOW_ABORT_CHANCE),
+            QueryKind::Switch { .. } => (WOKEN_BY_SWITCH, SLOW_SWITCH_CHANCE),
+            QueryKind::Job { .. } | QueryKind::Uncode { .. } | QueryKind::ConfirmCoded => (0.0, SLOW_CHANCE),
             _ => return false,
         };
         if self.rng.random_bool(wakes) {
@@ -133,25 +135,25 @@ impl World {
             let at = self.now + Span(1000 * self.rng.random_range(0..within_us));
             for client in 0..self.writers.len() {
                 if self.writers[client].config.handle == ask.handle {
-                    self.writers[client].rests_until = at;
-                    self.at(at, Event::Client { client });
+                    self.writers[client].idle_until = at;
+                    self.schedule(at, Event::Client { client });
                 }
             }
         }
         if !self.rng.random_bool(slow) {
             return false;
         }
-        let delay = self.rng.random_range(SLOW_MASTERS);
+        let delay = self.rng.random_range(SLOW_MASTERS_NS);
         let at = self.now + Span(delay);
-        let (life, session) = (self.servers[n].life, self.servers[n].session);
-        if self.rng.random_bool(GIVEN_UP) {
-            self.at(
+        let (incarnation, session) = (self.servers[n].incarnation, self.servers[n].session);
+        if self.rng.random_bool(ABORT_CHANCE) {
+            self.schedule(
                 self.now + Span(delay / 2),
-                Event::Step { store: n, life, input: Box::new(ask.unanswered()) },
+                Event::Step { store: n, incarnation, input: Box::new(ask.unanswered()) },
             );
-            self.at(at, Event::GivenUp { store: n, session, ask });
+            self.schedule(at, Event::AbandonedRequest { store: n, session, ask });
         } else {
-            self.at(at, Event::Ask { store: n, life, session, ask, since: self.now });
+            self.schedule(at, Event::MasterRequest { store: n, incarnation, session, ask, since: self.now });
         }
         true
     }
@@ -159,10 +161,12 @@ impl World {
     /// Whether no strip of a chunk is on a lost store, or no spare store is left to rebuild it on.
     pub(super) fn has_all_strips(&self, stores: &[StoreId]) -> bool {
         let has_strip = |id| {
-            stores.iter().any(|store| !self.has_lost(*store) && self.server_of(*store) == self.server_of(id))
+            stores
+                .iter()
+                .any(|store| !self.is_store_lost(*store) && self.server_of(*store) == self.server_of(id))
         };
         let has_spare = self.servers.iter().any(|server| !server.lost && !has_strip(server.id));
-        !has_spare || !stores.iter().any(|store| self.has_lost(*store))
+        !has_spare || !stores.iter().any(|store| self.is_store_lost(*store))
     }
 
     /// Checks that each strip on disk is the right one for these bytes of the whole chunk. Then every choice of enough strips
@@ -201,12 +205,12 @@ impl World {
     /// Whether an undetected rollback may have resurrected deleted strips or replicas, which the masters do
     /// not delete again.
     pub(super) fn may_keep_strips(&self) -> bool {
-        self.has_policies() && self.plan.options.positions_unreported
+        self.uses_erasure_coding() && self.plan.options.positions_unreported
     }
 
     /// Checks that the stores delete all strips that no chunk uses, and all replicas of coded chunks.
     pub fn check_nothing_is_left_over(&mut self) {
-        if !self.has_policies() || self.may_keep_strips() {
+        if !self.uses_erasure_coding() || self.may_keep_strips() {
             return;
         }
         self.run_until("strips or replicas are left over", |world| {
@@ -226,6 +230,6 @@ impl World {
             None => config.code().is_none(),
         };
         // Old copies stay while a chunk lacks some of its stores.
-        is_used || config.members.iter().any(|member| self.has_lost(*member))
+        is_used || config.members.iter().any(|member| self.is_store_lost(*member))
     }
 }

@@ -13,18 +13,18 @@ use common::{ChunkHandle, Code, FileId, Refusal, Span, Time};
 use rand::RngExt;
 
 /// Connections from this number on belong to clients that truncate files.
-pub(super) const TRUNCATORS: u64 = 1 << 52;
+pub(super) const FIRST_TRUNCATE_CONN: u64 = 1 << 52;
 /// Time after which a truncating client retries an unanswered request.
-const PATIENCE: Span = Span::from_ms(60);
+const RETRY_TIMEOUT: Span = Span::from_ms(60);
 /// After this time, a primary that cannot be reached has learned of the truncation from the masters, or has
 /// lost its lease.
-const GONE: Span = Span::from_ms(CUT_KNOWN_MS);
+const PRIMARY_INFORMED_WITHIN: Span = Span::from_ms(CUT_KNOWN_MS);
 /// Probability that a truncation leaves nothing of the chunk.
-const TO_NOTHING: f64 = 0.2;
+const TO_ZERO_CHANCE: f64 = 0.2;
 /// Probability that a client dies before it has informed the primary.
-const DIE: f64 = 0.1;
+const CLIENT_CRASH_CHANCE: f64 = 0.1;
 /// Probability that a client has not noticed that the chunk has another primary.
-const OUTDATED: f64 = 0.5;
+const STALE_CONFIG_CHANCE: f64 = 0.5;
 
 /// What a client does with the file of a chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,11 +43,11 @@ pub(super) struct Truncation {
     /// The configuration that the client knows.
     config: ChunkConfig,
     /// Set once the masters have truncated the file.
-    cut: Option<AppliedTruncation>,
+    applied: Option<AppliedTruncation>,
     /// When the primary learned of the truncation.
     primary_knew_at: Option<Time>,
     /// Whether the client has finished or given up.
-    over: bool,
+    is_finished: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -63,17 +63,24 @@ impl World {
     /// Truncates or empties the file of a chunk. Does nothing if the masters have no leader.
     pub(super) fn begin_truncation(&mut self, chunk: usize, purpose: Purpose) {
         let handle = self.handles[chunk % self.handles.len()];
-        if !self.masters_lead() || self.is_without_file(handle) {
+        if !self.has_leader() || self.is_without_file(handle) {
             return;
         }
-        let (current, remembered) = (self.config(handle), &self.remembered[chunk % self.handles.len()]);
-        let is_outdated = remembered.primary != current.primary && self.rng.random_bool(OUTDATED);
-        let config = if is_outdated { remembered.clone() } else { current };
+        let (current, cached) = (self.config(handle), &self.cached_configs[chunk % self.handles.len()]);
+        let is_outdated = cached.primary != current.primary && self.rng.random_bool(STALE_CONFIG_CHANCE);
+        let config = if is_outdated { cached.clone() } else { current };
         let file = self.masters.state.chunk(handle).expect("it has a file").file;
         let number = self.truncations.len();
         let is_sealed = config.sealed.is_some();
-        let truncation =
-            Truncation { handle, file, purpose, config, cut: None, primary_knew_at: None, over: false };
+        let truncation = Truncation {
+            handle,
+            file,
+            purpose,
+            config,
+            applied: None,
+            primary_knew_at: None,
+            is_finished: false,
+        };
         self.truncations.push(truncation);
         if purpose == Purpose::Empty {
             // Punching a sealed chunk looks the same to its primary.
@@ -90,7 +97,7 @@ impl World {
                 other => panic!("{file:?} is not emptied: {other:?}"),
             }
         }
-        self.ask_primary(number);
+        self.send_to_primary(number);
     }
 
     /// Sends the change to the masters, on condition that the client knows the chunk's epoch. If it does not, it asks for
@@ -120,66 +127,66 @@ impl World {
     }
 
     /// Asks the primary to seal the chunk, or informs it of the truncation.
-    fn ask_primary(&mut self, number: usize) {
-        let Truncation { handle, config, cut, .. } = &self.truncations[number];
+    fn send_to_primary(&mut self, number: usize) {
+        let Truncation { handle, config, applied, .. } = &self.truncations[number];
         let (handle, epoch, primary) = (*handle, config.epoch, config.primary);
-        let (msg, snapshot) = match cut {
+        let (msg, snapshot) = match applied {
             None => (ClientChunk::Seal { handle }, 0),
             Some(AppliedTruncation { length, snapshot, .. }) => {
                 (ClientChunk::Truncated { handle, within: *length > 0 }, *snapshot)
             }
         };
-        let (conn, request) = (TRUNCATORS + number as u64, cut.is_some() as u64);
+        let (conn, request) = (FIRST_TRUNCATE_CONN + number as u64, applied.is_some() as u64);
         let input = Input::Client { conn, request, epoch, snapshot, msg, data: Bytes::new() };
-        self.tell(self.index(primary), input);
-        self.at(self.now + PATIENCE, Event::Truncator { number });
+        self.send_input(self.index(primary), input);
+        self.schedule(self.now + RETRY_TIMEOUT, Event::TruncationTimeout { number });
     }
 
     /// The client got no answer: it asks the masters for the configuration, and then the primary again.
     pub(super) fn on_truncator_timeout(&mut self, number: usize) {
-        let Truncation { handle, cut, over, .. } = self.truncations[number];
-        if over {
+        let Truncation { handle, applied, is_finished, .. } = self.truncations[number];
+        if is_finished {
             return;
         }
-        if self.masters_lead() {
+        if self.has_leader() {
             match self.is_deleted(handle) {
-                true if cut.is_none() => return self.end_truncation(number),
-                _ if cut.is_some_and(|cut| self.now.since(cut.at) >= GONE) => {
-                    return self.primary_is_told(number);
+                true if applied.is_none() => return self.end_truncation(number),
+                _ if applied.is_some_and(|applied| self.now.since(applied.at) >= PRIMARY_INFORMED_WITHIN) => {
+                    return self.on_primary_informed(number);
                 }
                 true => {}
                 false if self.is_lost(handle) => return self.end_truncation(number),
-                false => self.truncations[number].config = self.primary_is_silent(handle),
+                false => self.truncations[number].config = self.report_silent_primary(handle),
             }
         }
-        self.ask_primary(number);
+        self.send_to_primary(number);
     }
 
     /// Handles the primary's answer.
     pub(super) fn on_truncator_reply(&mut self, number: usize, request: u64, msg: ClientChunkReply) {
-        let Truncation { handle, cut, over, .. } = self.truncations[number];
-        if over || request != cut.is_some() as u64 {
+        let Truncation { handle, applied, is_finished, .. } = self.truncations[number];
+        if is_finished || request != applied.is_some() as u64 {
             return;
         }
         self.trace.push(format!("{} truncation {number} of {handle}: {msg:?}", self.now.0));
         match msg {
-            ClientChunkReply::Sealed { length } if cut.is_none() => self.truncate_file(number, length),
-            ClientChunkReply::Sealed { .. } => self.primary_is_told(number),
-            ClientChunkReply::Refused(Refusal { code: Code::NoSuchChunk, .. }) if cut.is_some() => {
-                self.primary_is_told(number)
+            ClientChunkReply::Sealed { length } if applied.is_none() => self.truncate_file(number, length),
+            ClientChunkReply::Sealed { .. } => self.on_primary_informed(number),
+            ClientChunkReply::Refused(Refusal { code: Code::NoSuchChunk, .. }) if applied.is_some() => {
+                self.on_primary_informed(number)
             }
             _ => {}
         }
     }
 
     fn truncate_file(&mut self, number: usize, length: u64) {
-        if !self.masters_lead() {
+        if !self.has_leader() {
             return;
         }
         if self.truncations[number].purpose == Purpose::Complete {
             return self.move_to_next_file(number);
         }
-        let left = match self.rng.random_bool(TO_NOTHING) {
+        let left = match self.rng.random_bool(TO_ZERO_CHANCE) {
             true => 0,
             false => self.rng.random_range(0..=length),
         };
@@ -205,27 +212,27 @@ impl World {
         let handle = self.truncations[number].handle;
         let snapshot = self.masters.state.last_snapshot();
         self.trace.push(format!("{} truncation {number} of {handle} leaves {length}", self.now.0));
-        self.truncations[number].cut = Some(AppliedTruncation { length, at: self.now, snapshot });
-        if self.rng.random_bool(DIE) {
+        self.truncations[number].applied = Some(AppliedTruncation { length, at: self.now, snapshot });
+        if self.rng.random_bool(CLIENT_CRASH_CHANCE) {
             // The masters inform the primary. At this time it knows of the truncation, or has lost its lease.
             self.truncations[number].primary_knew_at = Some(self.now + Span::from_ms(SESSION_MS));
             return self.end_truncation(number);
         }
-        self.ask_primary(number);
+        self.send_to_primary(number);
     }
 
-    fn primary_is_told(&mut self, number: usize) {
+    fn on_primary_informed(&mut self, number: usize) {
         self.truncations[number].primary_knew_at = Some(self.now);
         self.trace.push(format!("{} truncation {number} is done", self.now.0));
         self.end_truncation(number);
     }
 
     fn end_truncation(&mut self, number: usize) {
-        self.truncations[number].over = true;
+        self.truncations[number].is_finished = true;
     }
 
     pub(super) fn truncations_are_over(&self) -> bool {
-        self.truncations.iter().all(|t| t.over)
+        self.truncations.iter().all(|t| t.is_finished)
     }
 
     /// Whether the chunk was truncated or will be.
@@ -236,14 +243,18 @@ impl World {
     /// How much of the chunk belonged to its file at that time; `u64::MAX` if the file had not been
     /// truncated.
     pub(super) fn length_in_file(&self, handle: ChunkHandle, then: Time) -> u64 {
-        let cuts = self.truncations.iter().filter(|t| t.handle == handle).filter_map(|t| t.cut);
-        cuts.filter(|cut| cut.at <= then).map(|cut| cut.length).min().unwrap_or(u64::MAX)
+        let all_applied = self.truncations.iter().filter(|t| t.handle == handle).filter_map(|t| t.applied);
+        all_applied
+            .filter(|applied| applied.at <= then)
+            .map(|applied| applied.length)
+            .min()
+            .unwrap_or(u64::MAX)
     }
 
     /// All values of `length_in_file` between two moments.
     pub(super) fn lengths_in_file(&self, handle: ChunkHandle, since: Time, until: Time) -> Vec<u64> {
-        let cuts = self.truncations.iter().filter(|t| t.handle == handle).filter_map(|t| t.cut);
-        let between = cuts.map(|cut| cut.at).filter(|at| (since..=until).contains(at));
+        let all_applied = self.truncations.iter().filter(|t| t.handle == handle).filter_map(|t| t.applied);
+        let between = all_applied.map(|applied| applied.at).filter(|at| (since..=until).contains(at));
         std::iter::once(since).chain(between).map(|at| self.length_in_file(handle, at)).collect()
     }
 
@@ -254,11 +265,11 @@ impl World {
 
     /// Checks that an acknowledged write does not lie beyond a truncation that was finished before the write
     /// began.
-    pub(super) fn check_not_behind(&self, acked: &AckedWrite) {
+    pub(super) fn check_not_beyond_truncation(&self, acked: &AckedWrite) {
         let all = self.truncations.iter().enumerate();
         for (number, t) in all.filter(|(_, t)| t.handle == acked.handle) {
             let Some(AppliedTruncation { length, .. }) =
-                t.cut.filter(|_| t.primary_knew_at.is_some_and(|told| told < acked.begun_at))
+                t.applied.filter(|_| t.primary_knew_at.is_some_and(|told| told < acked.begun_at))
             else {
                 continue;
             };

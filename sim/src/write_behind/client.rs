@@ -10,18 +10,18 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 /// With `Plan::forgets`, the masters forget clients that have changed nothing for this long.
-pub const REMEMBERED: Span = Span::from_ms(7000);
+pub const CLIENT_EXPIRY: Span = Span::from_ms(7000);
 /// With `Plan::forgets`, clients retry a change only for this long, so that the last retry arrives before
 /// they are forgotten.
-const REPEATED: Span = Span::from_ms(3500);
+const RETRY_WINDOW: Span = Span::from_ms(3500);
 
 /// Why a change has no answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Silence {
+pub enum NoReply {
     /// The masters have not answered within the time limit.
-    Late,
+    TimedOut,
     /// The masters may have forgotten the request, so a retry could apply it twice.
-    Old,
+    RetryWindowOver,
 }
 
 pub struct Client {
@@ -36,18 +36,18 @@ impl Client {
     }
 
     /// Sends a change to the masters with retries. The change takes effect at most once.
-    pub async fn mutate(&self, mutation: Mutation, limit: Span) -> Result<MasterReply, Silence> {
+    pub async fn mutate(&self, mutation: Mutation, limit: Span) -> Result<MasterReply, NoReply> {
         let (world, change) = (&self.world, self.world.tasks.number());
-        let deadline = world.tasks.awake() + limit;
+        let deadline = world.tasks.monotonic_now() + limit;
         let mut attempts = match world.plan.forgets {
-            true => Attempts::within(REPEATED),
+            true => Attempts::within(RETRY_WINDOW),
             false => Attempts::of_change(),
         };
         loop {
             let request = self.begin(change);
             let lowest = self.requests.borrow().ticket(request).lowest;
             let asked = MasterRequest::Mutate { request, lowest, mutation: mutation.clone() };
-            let reply = world.ask(Asker::Other, asked, &mut attempts, deadline).await;
+            let reply = world.send_request(Asker::Other, asked, &mut attempts, deadline).await;
             self.requests.borrow_mut().end(request);
             match reply {
                 Some(MasterReply::Refused { code: Code::Forgotten, .. }) => {
@@ -55,8 +55,8 @@ impl Client {
                     self.requests.borrow_mut().begin_anew(request.client, new);
                 }
                 Some(reply) => return Ok(reply),
-                None if attempts.are_over(world.tasks.now()) => return Err(Silence::Old),
-                None => return Err(Silence::Late),
+                None if attempts.are_over(world.tasks.now()) => return Err(NoReply::RetryWindowOver),
+                None => return Err(NoReply::TimedOut),
             }
         }
     }

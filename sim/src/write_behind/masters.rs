@@ -111,13 +111,13 @@ impl World {
         for holder in before {
             let is_there = self.masters.borrow().state.is_delegation_holder(holder);
             if !is_there && !self.progress(holder, |known| known.is_over) {
-                self.ended(holder);
+                self.on_holder_ended(holder);
             }
         }
     }
 
     /// Sets up a cluster with three stores and the latest state machine version.
-    pub fn found(&self) {
+    pub fn bootstrap(&self) {
         self.apply(Command::Rules { number: master_core::RULES });
         for n in 0..STORES {
             self.apply(Command::Register(register(n, None, 1)));
@@ -232,7 +232,7 @@ impl World {
             if !recalls.is_empty() || self.tasks.now() >= until {
                 return MasterReply::Delegation(DelegationReply::Recalls(recalls));
             }
-            self.look_again(5).await;
+            self.poll_delay(5).await;
         }
     }
 
@@ -248,7 +248,7 @@ impl World {
                     return true;
                 }
                 if masters.leases.recall(conflict, now) {
-                    self.note(|| format!("recall {conflict:?}"));
+                    self.add_trace(|| format!("recall {conflict:?}"));
                 }
                 masters.leases.is_over(conflict.holder, now, masters.began)
             };
@@ -257,7 +257,7 @@ impl World {
             } else if now >= until {
                 return false;
             }
-            self.look_again(self.tasks.random(1..10)).await;
+            self.poll_delay(self.tasks.random(1..10)).await;
         }
     }
 
@@ -267,7 +267,7 @@ impl World {
             panic!("a mount that the masters heard {} ms ago does not return {conflict:?}", silent.ms_up());
         }
         self.apply(Command::EndDelegations { holder: conflict.holder });
-        self.ended(conflict.holder);
+        self.on_holder_ended(conflict.holder);
     }
 
     pub fn progress<T>(&self, holder: ClientId, change: impl FnOnce(&mut Progress) -> T) -> T {
@@ -276,11 +276,11 @@ impl World {
 
     /// Handles the end of a mount's delegations: its unsent changes are lost, so they are removed from the
     /// reference.
-    fn ended(&self, holder: ClientId) {
+    fn on_holder_ended(&self, holder: ClientId) {
         let known =
             self.progress(holder, |known| std::mem::replace(known, Progress { is_over: true, ..*known }));
-        let lost = self.model.borrow().last_of(holder).saturating_sub(known.changes);
-        self.note(|| format!("{holder:?} ends, {lost} changes are lost"));
+        let lost = self.model.borrow().last_change_of(holder).saturating_sub(known.changes);
+        self.add_trace(|| format!("{holder:?} ends, {lost} changes are lost"));
         assert!(known.synced <= known.changes, "changes are lost that had been sent: {known:?}");
         if lost > 0 {
             let model = self.model.borrow().without(|by, number| by != holder || number <= known.changes);
@@ -312,7 +312,7 @@ impl World {
         if was_answered || matches!(code, Some(Code::Delegated | Code::OutsideWindow | Code::Forgotten)) {
             return reply;
         }
-        let is_first = self.carried_out.borrow_mut().insert(self.changes.borrow()[&request]);
+        let is_first = self.applied.borrow_mut().insert(self.changes.borrow()[&request]);
         assert!(is_first, "a change is carried out twice: {mutation:?}");
         match mutation {
             Mutation::Delegation(DelegationRequest::Batch { holder, number, changes }) if had => {
@@ -328,13 +328,15 @@ impl World {
                     }
                     is_new
                 });
-                self.note(|| format!("batch {number} of {holder:?}, new: {is_new}: {}", describe(changes)));
+                self.add_trace(|| {
+                    format!("batch {number} of {holder:?}, new: {is_new}: {}", describe(changes))
+                });
                 if self.tasks.chance(0.05) {
                     self.check_names();
                 }
             }
-            Mutation::Delegation(DelegationRequest::End { holder }) if had => self.ended(*holder),
-            Mutation::Delegation(about) => self.note(|| format!("{about:?}: {code:?}")),
+            Mutation::Delegation(DelegationRequest::End { holder }) if had => self.on_holder_ended(*holder),
+            Mutation::Delegation(about) => self.add_trace(|| format!("{about:?}: {code:?}")),
             _ => self.check_change(mutation, &reply, code),
         }
         reply
@@ -367,14 +369,14 @@ impl World {
             }
             _ => return,
         };
-        self.note(|| format!("masters: {op:?} -> {code:?}"));
+        self.add_trace(|| format!("masters: {op:?} -> {code:?}"));
         let expects_kind =
             matches!(mutation, Mutation::Unlink { only, .. } if *only != ExpectedKind::Anything);
         if code == Some(Code::HasSnapshots) || code.is_some() && expects_kind {
             // The reference does not model these refusals.
             return;
         }
-        let expected = self.model.borrow_mut().carry_out(None, op.clone());
+        let expected = self.model.borrow_mut().apply(None, op.clone());
         assert_eq!(expected.is_ok(), code.is_none(), "{op:?}: {reply:?}, but expected {expected:?}");
     }
 
@@ -383,7 +385,7 @@ impl World {
     /// Whether the masters lack changes of this client.
     fn lacks_changes(&self, by: Asker) -> bool {
         let Asker::Holder(holder) = by else { return false };
-        self.model.borrow().last_of(holder) > self.progress(holder, |known| known.changes)
+        self.model.borrow().last_change_of(holder) > self.progress(holder, |known| known.changes)
     }
 
     fn check_answer(&self, by: Asker, request: &MasterRequest, reply: &MasterReply) {

@@ -87,7 +87,7 @@ impl Model {
         self.directory(place.directory)?.entries.get(&place.name).copied()
     }
 
-    pub fn carry_out(&mut self, by: Delayed, op: Op) -> Result<(), Code> {
+    pub fn apply(&mut self, by: Delayed, op: Op) -> Result<(), Code> {
         self.change(&op)?;
         let by = match (&op, by) {
             (Op::SetMode { inode, .. }, Some((_, MERGED))) => {
@@ -104,7 +104,7 @@ impl Model {
     }
 
     /// The number of the last change of a mount.
-    pub fn last_of(&self, holder: ClientId) -> u64 {
+    pub fn last_change_of(&self, holder: ClientId) -> u64 {
         let own = self.past.iter().rev().filter_map(|(by, _)| *by).filter(|(id, _)| *id == holder);
         own.map(|(_, number)| number).max().unwrap_or(0)
     }

@@ -1,8 +1,8 @@
 //! A simulated mount: the real write-behind queue, inside a model of `mount/src/pending/sender.rs`.
 
-use super::client::{Client, Silence};
+use super::client::{Client, NoReply};
 use super::scheduler::Process;
-use super::{Unstored, World};
+use super::{StoreError, World};
 use client_core::write_behind::{
     AfterFailure, Change, DelegationReply, DelegationRequest, RESERVED_NUMBERS_MAX, ReservedFile, WriteBehind,
 };
@@ -23,7 +23,7 @@ const REFUSED_FOR: Span = Span::from_ms(2000);
 
 /// Why an operation fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
+pub enum OpError {
     Refused(Code),
     /// The mount has lost its changes.
     Lost,
@@ -31,7 +31,7 @@ pub enum Fault {
     Unknown,
 }
 
-pub type Outcome<T> = Result<T, Fault>;
+pub type Outcome<T> = Result<T, OpError>;
 
 pub struct Mount {
     pub world: Rc<World>,
@@ -41,11 +41,11 @@ pub struct Mount {
     client: Client,
     /// A reader-writer lock: the number of operations in progress at the masters, or -1 while a delegation is
     /// being requested.
-    turn: Cell<i32>,
-    wants_turn: Cell<u32>,
+    lock: Cell<i32>,
+    exclusive_waiters: Cell<u32>,
     refused: RefCell<BTreeMap<FileId, Time>>,
     reserved: RefCell<VecDeque<ReservedFile>>,
-    reserves: Cell<bool>,
+    is_reserving: Cell<bool>,
     waiting: Cell<u32>,
     pub is_lost: Cell<bool>,
     /// How many programs have a file open.
@@ -74,11 +74,11 @@ impl Mount {
             core: RefCell::default(),
             holder: Cell::new(ClientId(0)),
             client: Client::new(world),
-            turn: Cell::new(0),
-            wants_turn: Cell::new(0),
+            lock: Cell::new(0),
+            exclusive_waiters: Cell::new(0),
             refused: RefCell::default(),
             reserved: RefCell::default(),
-            reserves: Cell::new(false),
+            is_reserving: Cell::new(false),
             waiting: Cell::new(0),
             is_lost: Cell::new(false),
             open: RefCell::default(),
@@ -107,16 +107,16 @@ impl Mount {
     async fn delegation(&self, request: DelegationRequest) -> Outcome<Option<DelegationReply>> {
         match self.client.mutate(Mutation::Delegation(request), BATCH_LIMIT).await {
             Ok(MasterReply::Delegation(reply)) => Ok(Some(reply)),
-            Ok(MasterReply::Refused { code, .. }) => Err(Fault::Refused(code)),
+            Ok(MasterReply::Refused { code, .. }) => Err(OpError::Refused(code)),
             Ok(_) => Ok(None),
-            Err(_) => Err(Fault::Unknown),
+            Err(_) => Err(OpError::Unknown),
         }
     }
 
     /// A request about names to the masters. Only for programs, which wait for the answer.
-    pub async fn ask(&self, request: MasterRequest) -> Outcome<MasterReply> {
-        match self.world.question(Asker::Holder(self.holder.get()), request, self.limit()).await {
-            Some(MasterReply::Refused { code, .. }) => Err(Fault::Refused(code)),
+    pub async fn send_request(&self, request: MasterRequest) -> Outcome<MasterReply> {
+        match self.world.query(Asker::Holder(self.holder.get()), request, self.limit()).await {
+            Some(MasterReply::Refused { code, .. }) => Err(OpError::Refused(code)),
             Some(reply) => Ok(reply),
             None => panic!("the masters do not answer a program"),
         }
@@ -125,10 +125,10 @@ impl Mount {
     /// A change of names at the masters.
     pub async fn change(&self, mutation: Mutation) -> Outcome<MasterReply> {
         match self.client.mutate(mutation.clone(), self.limit()).await {
-            Ok(MasterReply::Refused { code, .. }) => Err(Fault::Refused(code)),
+            Ok(MasterReply::Refused { code, .. }) => Err(OpError::Refused(code)),
             Ok(reply) => Ok(reply),
-            Err(Silence::Old) => Err(Fault::Unknown),
-            Err(Silence::Late) => panic!("the masters do not carry out {mutation:?}"),
+            Err(NoReply::RetryWindowOver) => Err(OpError::Unknown),
+            Err(NoReply::TimedOut) => panic!("the masters do not carry out {mutation:?}"),
         }
     }
 
@@ -145,10 +145,10 @@ impl Mount {
             let batch = self.core.borrow_mut().next_batch(urgent, self.now());
             match batch {
                 Some((number, changes)) => self.send(number, changes).await,
-                None => self.world.look_again(5).await,
+                None => self.world.poll_delay(5).await,
             }
-            if self.core.borrow().numbers_left() < 100 && !self.reserves.get() {
-                self.reserves.set(true);
+            if self.core.borrow().numbers_left() < 100 && !self.is_reserving.get() {
+                self.is_reserving.set(true);
                 self.world.tasks.spawn(self.process, self.clone().reserve_numbers());
             }
         }
@@ -163,7 +163,7 @@ impl Mount {
                     self.pinned.borrow_mut().remove(&named.file);
                 }
             }
-            Err(Fault::Refused(Code::ClientEnded)) => self.lose(holder),
+            Err(OpError::Refused(Code::ClientEnded)) => self.lose(holder),
             Err(_) => self.world.tasks.sleep_ms(50).await,
         }
     }
@@ -173,7 +173,7 @@ impl Mount {
         let request = DelegationRequest::Return { holder, directories: directories.clone(), recalled: true };
         match self.delegation(request).await {
             Ok(_) => self.core.borrow_mut().returned(&directories),
-            Err(Fault::Refused(Code::ClientEnded)) => self.lose(holder),
+            Err(OpError::Refused(Code::ClientEnded)) => self.lose(holder),
             Err(_) => self.world.tasks.sleep_ms(50).await,
         }
     }
@@ -183,7 +183,7 @@ impl Mount {
         while !self.is_lost.get() {
             let sent = self.now();
             let asked = MasterRequest::DelegationRecalls { holder: self.holder.get() };
-            match self.world.question(Asker::Other, asked, Span::from_ms(5000)).await {
+            match self.world.query(Asker::Other, asked, Span::from_ms(5000)).await {
                 Some(MasterReply::Delegation(DelegationReply::Recalls(recalls))) => {
                     let (core, now) = (&mut *self.core.borrow_mut(), self.now());
                     core.renewed(sent);
@@ -205,7 +205,7 @@ impl Mount {
             let holder = ClientId(self.world.tasks.number().into());
             let request = DelegationRequest::Begin { holder, name: "mount".into() };
             if self.delegation(request).await.is_ok() {
-                self.world.note(|| format!("mount {} is {holder:?}", self.process));
+                self.world.add_trace(|| format!("mount {} is {holder:?}", self.process));
                 return self.holder.set(holder);
             }
             self.world.tasks.sleep_ms(50).await;
@@ -213,11 +213,11 @@ impl Mount {
     }
 
     /// Handles a failed flush of a closed file. Returns whether to retry it.
-    pub fn failed(&self, file: FileId, why: Unstored) -> bool {
-        let after = self.core.borrow_mut().failed(file, why == Unstored::Refused);
+    pub fn failed(&self, file: FileId, why: StoreError) -> bool {
+        let after = self.core.borrow_mut().failed(file, why == StoreError::Refused);
         if after == AfterFailure::Lost {
-            assert_eq!(why, Unstored::Refused, "{file} is lost, although no store has refused it");
-            self.world.note(|| format!("mount {} loses its changes: {file} is refused", self.process));
+            assert_eq!(why, StoreError::Refused, "{file} is lost, although no store has refused it");
+            self.world.add_trace(|| format!("mount {} loses its changes: {file} is refused", self.process));
             self.core.borrow_mut().lose();
             self.is_lost.set(true);
         }
@@ -231,7 +231,8 @@ impl Mount {
             return;
         }
         let has_lost = self.core.borrow_mut().lose();
-        self.world.note(|| format!("mount {} loses its delegations, and changes: {has_lost}", self.process));
+        self.world
+            .add_trace(|| format!("mount {} loses its delegations, and changes: {has_lost}", self.process));
         self.is_lost.set(self.is_lost.get() || has_lost);
         self.reserved.borrow_mut().clear();
     }
@@ -248,7 +249,7 @@ impl Mount {
         {
             self.core.borrow_mut().add_numbers(first, numbers);
         }
-        self.reserves.set(false);
+        self.is_reserving.set(false);
     }
 
     /// Takes a reserved file. All directories have the same policy.
@@ -270,19 +271,22 @@ impl Mount {
     // --- waits -------------------------------------------------------------------------------------
 
     pub fn check(&self) -> Outcome<()> {
-        if self.is_lost.get() { Err(Fault::Lost) } else { Ok(()) }
+        if self.is_lost.get() { Err(OpError::Lost) } else { Ok(()) }
     }
 
     async fn wait(&self, is_over: impl Fn(&WriteBehind, Time) -> bool) -> Outcome<()> {
-        let until = self.world.tasks.awake() + self.limit();
+        let until = self.world.tasks.monotonic_now() + self.limit();
         loop {
             self.check()?;
             if is_over(&self.core.borrow(), self.now()) {
                 return Ok(());
             }
-            assert!(self.world.tasks.awake() < until, "a program waits for ever for its changes to be sent");
+            assert!(
+                self.world.tasks.monotonic_now() < until,
+                "a program waits for ever for its changes to be sent"
+            );
             self.waiting.set(self.waiting.get() + 1);
-            self.world.look_again(2).await;
+            self.world.poll_delay(2).await;
             self.waiting.set(self.waiting.get() - 1);
         }
     }
@@ -297,7 +301,7 @@ impl Mount {
     }
 
     /// Waits until the masters have all changes to these inodes.
-    pub async fn settle(&self, inodes: &[FileId]) -> Outcome<()> {
+    pub async fn flush_for(&self, inodes: &[FileId]) -> Outcome<()> {
         match inodes.iter().any(|inode| self.core.borrow().is_pending(*inode)) {
             true => self.send_all().await,
             false => self.check(),
@@ -307,22 +311,22 @@ impl Mount {
     // --- delegations -------------------------------------------------------------------------------
 
     /// Takes the lock in shared mode, for a change at the masters. This excludes requests for delegations.
-    pub async fn share_turn(&self) -> Guard<'_> {
-        while self.turn.get() < 0 || self.wants_turn.get() > 0 {
-            self.world.look_again(1).await;
+    pub async fn lock_shared(&self) -> Guard<'_> {
+        while self.lock.get() < 0 || self.exclusive_waiters.get() > 0 {
+            self.world.poll_delay(1).await;
         }
-        self.turn.set(self.turn.get() + 1);
-        Guard(&self.turn, 1)
+        self.lock.set(self.lock.get() + 1);
+        Guard(&self.lock, 1)
     }
 
-    async fn take_turn(&self) -> Guard<'_> {
-        self.wants_turn.set(self.wants_turn.get() + 1);
-        while self.turn.get() != 0 {
-            self.world.look_again(1).await;
+    async fn lock_exclusive(&self) -> Guard<'_> {
+        self.exclusive_waiters.set(self.exclusive_waiters.get() + 1);
+        while self.lock.get() != 0 {
+            self.world.poll_delay(1).await;
         }
-        self.wants_turn.set(self.wants_turn.get() - 1);
-        self.turn.set(-1);
-        Guard(&self.turn, -1)
+        self.exclusive_waiters.set(self.exclusive_waiters.get() - 1);
+        self.lock.set(-1);
+        Guard(&self.lock, -1)
     }
 
     pub async fn may_change(&self, directory: FileId) -> Outcome<bool> {
@@ -344,7 +348,7 @@ impl Mount {
         if was_refused() {
             return;
         }
-        let _turn = self.take_turn().await;
+        let _lock = self.lock_exclusive().await;
         if was_refused() || !self.core.borrow_mut().begin_request(directory, self.now()) {
             return;
         }
@@ -366,7 +370,7 @@ impl Mount {
         let granted = self.delegation(DelegationRequest::Delegate { holder, directory }).await;
         if let Ok(Some(DelegationReply::Delegated { attr, policy })) = granted {
             let listed = MasterRequest::List { path: inode_path(directory), after: vec![], limit: 1000 };
-            if let Ok(MasterReply::Entries { entries, .. }) = self.ask(listed).await {
+            if let Ok(MasterReply::Entries { entries, .. }) = self.send_request(listed).await {
                 let entries = entries.into_iter().map(|entry| (entry.name, entry.attr)).collect();
                 return self.core.borrow_mut().add_directory(attr, policy, entries, self.now());
             }

@@ -2,7 +2,7 @@
 //! core cannot handle locally goes to the masters, after the pending changes are flushed.
 
 use super::model::{MERGED, Op};
-use super::mount::{Fault, Guard, Mount, Outcome};
+use super::mount::{Guard, Mount, OpError, Outcome};
 use client_core::write_behind::{AttrChange, Found, Local, NewNode, Place};
 use common::wire::client_master::{
     Attr, ExpectedKind, FileKind, MasterReply, MasterRequest, Mutation, Owner, SetTime,
@@ -16,14 +16,14 @@ const OWNER: Owner = Owner { uid: 5, gid: 5 };
 
 /// Guard for a change made at the masters. Dropping it invalidates the cached names and inodes that the
 /// change touches.
-struct AtMasters<'a> {
+struct RemoteChange<'a> {
     mount: &'a Mount,
     names: Vec<Place>,
     inodes: Vec<FileId>,
-    _turn: Guard<'a>,
+    _lock: Guard<'a>,
 }
 
-impl Drop for AtMasters<'_> {
+impl Drop for RemoteChange<'_> {
     fn drop(&mut self) {
         self.mount.forget(&self.names, &self.inodes);
     }
@@ -36,39 +36,44 @@ impl Mount {
         inodes.iter().for_each(|inode| core.forget_attr(*inode));
     }
 
-    async fn at_masters(&self, names: &[&Place], inodes: &[FileId]) -> Outcome<AtMasters<'_>> {
+    async fn begin_remote_change(&self, names: &[&Place], inodes: &[FileId]) -> Outcome<RemoteChange<'_>> {
         let names: Vec<Place> = names.iter().map(|place| (*place).clone()).collect();
         self.send_all().await?;
-        let turn = self.share_turn().await;
+        let lock = self.lock_shared().await;
         // Once these names are invalidated, no other program can change them locally.
         self.forget(&names, inodes);
-        let begun = AtMasters { mount: self, names, inodes: inodes.to_vec(), _turn: turn };
+        let begun = RemoteChange { mount: self, names, inodes: inodes.to_vec(), _lock: lock };
         let concerned: Vec<FileId> =
             begun.names.iter().map(|place| place.directory).chain(inodes.iter().copied()).collect();
-        self.settle(&concerned).await?;
+        self.flush_for(&concerned).await?;
         Ok(begun)
     }
 
     /// Checks the outcome of a local operation against the reference. `None` if the operation must go to the
     /// masters.
-    fn here<T>(&self, outcome: Local<T>, op: impl FnOnce(&T) -> Op) -> Option<Outcome<T>> {
+    fn check_local<T>(&self, outcome: Local<T>, op: impl FnOnce(&T) -> Op) -> Option<Outcome<T>> {
         let number = self.core.borrow().last_change();
-        self.judge(outcome, number, op)
+        self.check_local_numbered(outcome, number, op)
     }
 
-    fn judge<T>(&self, outcome: Local<T>, number: u64, op: impl FnOnce(&T) -> Op) -> Option<Outcome<T>> {
+    fn check_local_numbered<T>(
+        &self,
+        outcome: Local<T>,
+        number: u64,
+        op: impl FnOnce(&T) -> Op,
+    ) -> Option<Outcome<T>> {
         let holder = self.holder.get();
         match outcome {
             Local::NotHere => None,
             Local::Refused(code) => {
-                self.must_hold();
-                Some(Err(Fault::Refused(code)))
+                self.assert_is_holder();
+                Some(Err(OpError::Refused(code)))
             }
             Local::Done(done) => {
-                self.must_hold();
+                self.assert_is_holder();
                 let op = op(&done);
-                self.world.note(|| format!("{holder:?} {number}: {op:?}"));
-                let expected = self.world.model.borrow_mut().carry_out(Some((holder, number)), op.clone());
+                self.world.add_trace(|| format!("{holder:?} {number}: {op:?}"));
+                let expected = self.world.model.borrow_mut().apply(Some((holder, number)), op.clone());
                 assert!(expected.is_ok(), "{op:?} is done here, but expected {expected:?}");
                 Some(Ok(done))
             }
@@ -76,7 +81,7 @@ impl Mount {
     }
 
     /// Checks that the mount still holds its delegations, without which it must not answer locally.
-    fn must_hold(&self) {
+    fn assert_is_holder(&self) {
         let holder = self.holder.get();
         let is_over = self.world.progress(holder, |known| known.is_over);
         assert!(!is_over, "{holder:?} answers a program, but has lost its delegations");
@@ -92,11 +97,11 @@ impl Mount {
             let (now, ns) = (self.now(), self.now_ns());
             let made = self.core.borrow_mut().make(place.clone(), node, (mode, OWNER), now, ns);
             let op = |attr: &Attr| Op::Make { place: place.clone(), inode: attr.file, kind, mode };
-            if let Some(made) = self.here(made, op) {
+            if let Some(made) = self.check_local(made, op) {
                 return made.map(|attr| attr.file);
             }
         }
-        let _at_masters = self.at_masters(&[place], &[]).await?;
+        let _change = self.begin_remote_change(&[place], &[]).await?;
         let path = entry_path(place.directory, &place.name);
         let (owner, parents) = (OWNER, false);
         let mutation = match kind {
@@ -135,7 +140,7 @@ impl Mount {
             if outcome == Local::NotHere || matches!(outcome, Local::Refused(_)) {
                 self.core.borrow_mut().discard(reserved.file, now);
             }
-            if let Some(outcome) = self.here(outcome, op) {
+            if let Some(outcome) = self.check_local(outcome, op) {
                 let file = outcome?.file;
                 self.pinned.borrow_mut().insert(file);
                 made = Some(file);
@@ -154,7 +159,7 @@ impl Mount {
             let (now, ns) = (self.now(), self.now_ns());
             let removed = self.core.borrow_mut().unlink(place.clone(), is_directory, now, ns);
             if let Some(removed) =
-                self.here(removed, |_| Op::Remove { place: place.clone(), recursive: false })
+                self.check_local(removed, |_| Op::Remove { place: place.clone(), recursive: false })
             {
                 return removed.map(drop);
             }
@@ -162,7 +167,7 @@ impl Mount {
         if is_directory {
             self.send_all().await?;
         }
-        let _at_masters = self.at_masters(&[place], &[]).await?;
+        let _change = self.begin_remote_change(&[place], &[]).await?;
         let only = if is_directory { ExpectedKind::Directory } else { ExpectedKind::NoDirectory };
         let path = entry_path(place.directory, &place.name);
         self.change(Mutation::Unlink { path, recursive: false, only }).await.map(drop)
@@ -173,12 +178,12 @@ impl Mount {
             let (now, ns) = (self.now(), self.now_ns());
             let renamed = self.core.borrow_mut().rename(from.clone(), to.clone(), replace, now, ns);
             let op = |_: &_| Op::Rename { from: from.clone(), to: to.clone(), replace };
-            if let Some(renamed) = self.here(renamed, op) {
+            if let Some(renamed) = self.check_local(renamed, op) {
                 return renamed.map(drop);
             }
         }
         self.send_all().await?;
-        let _at_masters = self.at_masters(&[from, to], &[]).await?;
+        let _change = self.begin_remote_change(&[from, to], &[]).await?;
         let path = |place: &Place| entry_path(place.directory, &place.name);
         self.change(Mutation::Rename { from: path(from), to: path(to), replace }).await.map(drop)
     }
@@ -189,7 +194,7 @@ impl Mount {
             return Ok(());
         }
         let linked = self.core.borrow_mut().link(inode, place.clone(), self.now(), self.now_ns());
-        self.here(linked, |_| Op::Link { inode, place: place.clone() }).transpose().map(drop)
+        self.check_local(linked, |_| Op::Link { inode, place: place.clone() }).transpose().map(drop)
     }
 
     pub async fn chmod(&self, inode: FileId, directory: FileId, mode: u32) -> Outcome<()> {
@@ -198,7 +203,7 @@ impl Mount {
             Some(_) => None,
             None => {
                 self.may_change(directory).await?;
-                self.settle(&[inode]).await?;
+                self.flush_for(&[inode]).await?;
                 let is_known = self.core.borrow().knows(inode);
                 if is_known { Some(self.stat(inode).await?) } else { None }
             }
@@ -210,10 +215,10 @@ impl Mount {
         let changed = self.core.borrow_mut().set_attr(inode, change, known, now, ns);
         let last = self.core.borrow().last_change();
         let number = if last == before { MERGED } else { last };
-        if let Some(changed) = self.judge(changed, number, |_| Op::SetMode { inode, mode }) {
+        if let Some(changed) = self.check_local_numbered(changed, number, |_| Op::SetMode { inode, mode }) {
             return changed.map(drop);
         }
-        let _at_masters = self.at_masters(&[], &[inode]).await?;
+        let _change = self.begin_remote_change(&[], &[inode]).await?;
         let (path, keep) = (inode_path(inode), SetTime::Keep);
         let mutation =
             Mutation::SetAttr { path, mode: Some(mode), atime: keep, mtime: keep, uid: None, gid: None };
@@ -223,7 +228,7 @@ impl Mount {
     // --- reads -------------------------------------------------------------------------------------
 
     async fn stat(&self, inode: FileId) -> Outcome<Attr> {
-        match self.ask(MasterRequest::Lookup { path: inode_path(inode) }).await? {
+        match self.send_request(MasterRequest::Lookup { path: inode_path(inode) }).await? {
             MasterReply::AttrAndChunk { attr, .. } => Ok(attr),
             other => panic!("{other:?}"),
         }
@@ -240,7 +245,7 @@ impl Mount {
             Found::Unknown => None,
         };
         if let Some(here) = here {
-            self.must_hold();
+            self.assert_is_holder();
             assert_eq!(here, expected, "{:?} looks up {place:?} here", self.holder.get());
         }
         match found {
@@ -256,15 +261,15 @@ impl Mount {
             }
             Found::Absent => Ok(None),
             Found::Inode(inode) => {
-                self.settle(&[inode]).await?;
+                self.flush_for(&[inode]).await?;
                 self.stat(inode).await.map(|attr| Some(attr.file))
             }
             Found::Unknown => {
-                self.settle(&[place.directory]).await?;
+                self.flush_for(&[place.directory]).await?;
                 let path = entry_path(place.directory, &place.name);
-                match self.ask(MasterRequest::Lookup { path }).await {
+                match self.send_request(MasterRequest::Lookup { path }).await {
                     Ok(MasterReply::AttrAndChunk { attr, .. }) => Ok(Some(attr.file)),
-                    Err(Fault::Refused(Code::NotFound)) => Ok(None),
+                    Err(OpError::Refused(Code::NotFound)) => Ok(None),
                     Ok(other) => panic!("{other:?}"),
                     Err(fault) => Err(fault),
                 }
@@ -275,16 +280,16 @@ impl Mount {
     pub async fn list(&self, directory: FileId) -> Outcome<()> {
         let here = self.core.borrow_mut().list(directory, b"", 1000, false, self.now());
         if let Some((entries, _)) = here {
-            self.must_hold();
+            self.assert_is_holder();
             let model = self.world.model.borrow();
             let found: BTreeMap<_, _> = entries.into_iter().map(|(name, attr)| (name, attr.file)).collect();
             let expected = &model.directory(directory).expect("it is held").entries;
             assert_eq!(&found, expected, "{directory} is listed here");
             return Ok(());
         }
-        self.settle(&[directory]).await?;
+        self.flush_for(&[directory]).await?;
         let path = inode_path(directory);
-        self.ask(MasterRequest::List { path, after: vec![], limit: 1000 }).await.map(drop)
+        self.send_request(MasterRequest::List { path, after: vec![], limit: 1000 }).await.map(drop)
     }
 
     // --- data --------------------------------------------------------------------------------------
@@ -293,7 +298,7 @@ impl Mount {
     pub async fn open(&self, file: FileId) -> Outcome<()> {
         let own = self.core.borrow_mut().attr(file, self.now());
         if own.is_none() || !self.core.borrow_mut().opens_to_write(file) {
-            self.settle(&[file]).await?;
+            self.flush_for(&[file]).await?;
             let attr = self.stat(file).await?;
             if attr.count > 0 && attr.open.is_none() {
                 let (index, near) = (attr.count as u32, String::new());
@@ -306,7 +311,7 @@ impl Mount {
 
     pub async fn write(&self, file: FileId, bytes: u64) -> Outcome<()> {
         if self.core.borrow().lacks_chunk(file) {
-            self.settle(&[file]).await?;
+            self.flush_for(&[file]).await?;
         }
         self.check()?;
         let end = {
@@ -345,7 +350,7 @@ impl Mount {
                 return Ok(());
             }
         }
-        self.world.store(file).await.map_err(|_| Fault::Unknown)?;
+        self.world.store(file).await.map_err(|_| OpError::Unknown)?;
         self.send_all().await?;
         self.core.borrow_mut().writer_released(file);
         self.world.closed(file, length);

@@ -5,7 +5,7 @@ use common::{Span, Time};
 use std::ops::Range;
 
 /// Programs begin no operation after this time, unless stores hang for longer.
-const WORK: Time = Time(12_000_000_000);
+const WORKLOAD_END: Time = Time(12_000_000_000);
 
 #[derive(Clone, Debug)]
 pub struct Plan {
@@ -30,7 +30,7 @@ pub struct Plan {
 impl Plan {
     pub fn new(tasks: &Scheduler) -> Plan {
         let harsh = tasks.chance(0.25);
-        let begin = Time(tasks.random(0..WORK.0));
+        let begin = Time(tasks.random(0..WORKLOAD_END.0));
         let seconds = match tasks.random(0..100) {
             // Longer than a mount may keep a directory that another client needs.
             0..3 => tasks.random(610..900),
@@ -48,7 +48,7 @@ impl Plan {
             suspends: tasks.chance(0.5),
             renews_always: tasks.chance(0.5),
             hang: begin..end,
-            work: WORK.max(if seconds > 0 { end + Span::from_ms(3000) } else { WORK }),
+            work: WORKLOAD_END.max(if seconds > 0 { end + Span::from_ms(3000) } else { WORKLOAD_END }),
         }
     }
 

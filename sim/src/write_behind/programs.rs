@@ -1,8 +1,8 @@
 //! Random programs on two or three mounts, a client without delegations, and fault injection.
 
 use super::World;
-use super::client::{Client, REMEMBERED, Silence};
-use super::mount::{Fault, Mount, Outcome};
+use super::client::{CLIENT_EXPIRY, Client, NoReply};
+use super::mount::{Mount, OpError, Outcome};
 use super::operations;
 use client_core::write_behind::Found;
 use common::wire::client_master::{ExpectedKind, MasterReply, MasterRequest, Mutation, Owner};
@@ -14,12 +14,12 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 /// All programs end within this time after they have begun their last operation.
-const END: Span = Span::from_ms(50_000);
+const FINISH_TIMEOUT: Span = Span::from_ms(50_000);
 /// Time limit for an operation, apart from paused mounts and hung stores.
-const OPERATION: Span = Span::from_ms(25_000);
+const OPERATION_TIMEOUT: Span = Span::from_ms(25_000);
 const NAMES: [&[u8]; 6] = [b"a", b"b", b"c", b"d", b"e", b"f"];
 /// Maximum number of directories that a program works in.
-const KNOWN: usize = 6;
+const DIRECTORIES_MAX: usize = 6;
 
 struct Plan {
     /// Directories that all mounts use. `own` has one more for each mount.
@@ -30,26 +30,26 @@ struct Plan {
 }
 
 /// A client like the `cairn` commands.
-struct Other {
+struct PlainClient {
     world: Rc<World>,
     client: Client,
 }
 
-impl Other {
-    fn new(world: &Rc<World>) -> Other {
-        Other { world: world.clone(), client: Client::new(world) }
+impl PlainClient {
+    fn new(world: &Rc<World>) -> PlainClient {
+        PlainClient { world: world.clone(), client: Client::new(world) }
     }
 
     fn limit(&self) -> Span {
-        Span(OPERATION.0 + self.world.plan.delay().0)
+        Span(OPERATION_TIMEOUT.0 + self.world.plan.delay().0)
     }
 
     /// Makes a change. Returns nothing if its outcome is unknown.
     async fn change(&self, mutation: Mutation) -> Option<MasterReply> {
         match self.client.mutate(mutation.clone(), self.limit()).await {
             Ok(reply) => Some(reply),
-            Err(Silence::Old) => None,
-            Err(Silence::Late) => panic!("the masters do not carry out {mutation:?}"),
+            Err(NoReply::RetryWindowOver) => None,
+            Err(NoReply::TimedOut) => panic!("the masters do not carry out {mutation:?}"),
         }
     }
 
@@ -62,7 +62,7 @@ impl Other {
     }
 
     async fn look(&self, request: MasterRequest) {
-        let reply = self.world.question(Asker::Other, request.clone(), self.limit()).await;
+        let reply = self.world.query(Asker::Other, request.clone(), self.limit()).await;
         assert!(reply.is_some(), "the masters do not answer {request:?}");
     }
 
@@ -120,8 +120,8 @@ impl Program {
         // Some programs work without a pause.
         let pause = [2, 20, 200][world.tasks.random(0..3) as usize];
         while world.tasks.now() < world.plan.work {
-            world.look_again(world.tasks.random(0..pause)).await;
-            if self.step(&plan).await == Err(Fault::Lost) {
+            world.poll_delay(world.tasks.random(0..pause)).await;
+            if self.step(&plan).await == Err(OpError::Lost) {
                 break;
             }
         }
@@ -159,7 +159,7 @@ impl Program {
     }
 
     fn learn(&mut self, directory: FileId) {
-        if self.known.len() == KNOWN {
+        if self.known.len() == DIRECTORIES_MAX {
             // Keep the first directory, which is the mount's own.
             self.known.remove(1);
         }
@@ -221,7 +221,7 @@ async fn keep_mounted(world: Rc<World>, plan: Rc<Plan>, own: FileId) {
         let looks = world.plan.delay() > Span(0);
         let left = Cell::new(2 + u32::from(looks));
         let programs = Rc::new(Plan { shared: plan.shared.clone(), own: plan.own.clone(), left });
-        world.note(|| format!("mount {} starts", mount.process));
+        world.add_trace(|| format!("mount {} starts", mount.process));
         let program = || Program { mount: mount.clone(), known: vec![own, plan.shared[0]], open: None };
         for _ in 0..2 {
             tasks.spawn(mount.process, program().work(programs.clone()));
@@ -237,9 +237,9 @@ async fn keep_mounted(world: Rc<World>, plan: Rc<Plan>, own: FileId) {
         let mut pause = Time(tasks.random(0..2 * work.0));
         let mut is_lost = false;
         while programs.left.get() > 0 {
-            world.look_again(20).await;
+            world.poll_delay(20).await;
             if tasks.now() >= crash && tasks.now() < work {
-                world.note(|| format!("mount {} crashes", mount.process));
+                world.add_trace(|| format!("mount {} crashes", mount.process));
                 tasks.crash(mount.process);
                 is_lost = true;
                 break;
@@ -249,18 +249,18 @@ async fn keep_mounted(world: Rc<World>, plan: Rc<Plan>, own: FileId) {
                 let until = tasks.now() + Span::from_ms(ms);
                 if world.plan.suspends {
                     let until = tasks.now() + Span::from_ms(4 * ms);
-                    world.note(|| {
+                    world.add_trace(|| {
                         format!("the machine of mount {} is suspended for {} ms", mount.process, 4 * ms)
                     });
                     tasks.suspend(mount.process, until);
                     // Peers close their connections to a suspended machine.
-                    world.cut.borrow_mut().insert(mount.process, until);
+                    world.partitioned_until.borrow_mut().insert(mount.process, until);
                 } else if tasks.chance(0.5) {
-                    world.note(|| format!("mount {} stands still for {ms} ms", mount.process));
+                    world.add_trace(|| format!("mount {} stands still for {ms} ms", mount.process));
                     tasks.pause(mount.process, until);
                 } else {
-                    world.note(|| format!("mount {} has no network for {ms} ms", mount.process));
-                    world.cut.borrow_mut().insert(mount.process, until);
+                    world.add_trace(|| format!("mount {} has no network for {ms} ms", mount.process));
+                    world.partitioned_until.borrow_mut().insert(mount.process, until);
                 }
                 pause = Time::NEVER;
             }
@@ -288,7 +288,7 @@ async fn disturb(world: Rc<World>) {
             true => {
                 let ms = tasks.random(1..1500);
                 let are_lost = tasks.chance(0.2);
-                world.note(|| format!("no leader for {ms} ms, all masters are lost: {are_lost}"));
+                world.add_trace(|| format!("no leader for {ms} ms, all masters are lost: {are_lost}"));
                 world.election(ms);
                 if are_lost {
                     // A manual recovery takes longer than the mounts' delegation leases last.
@@ -310,12 +310,12 @@ async fn disturb(world: Rc<World>) {
 async fn forget_clients(world: Rc<World>) {
     while world.plan.forgets && world.tasks.now() < world.plan.work {
         world.tasks.sleep_ms(200).await;
-        world.forget_clients(Time(world.tasks.now().0.saturating_sub(REMEMBERED.0)));
+        world.forget_clients(Time(world.tasks.now().0.saturating_sub(CLIENT_EXPIRY.0)));
     }
 }
 
 async fn begin(world: Rc<World>, left: Rc<Cell<bool>>) {
-    let other = Other::new(&world);
+    let other = PlainClient::new(&world);
     let mut made = vec![];
     for name in ["s0", "s1", "m0", "m1", "m2"] {
         made.push(other.mkdir(format!("@{}/{name}", FileId::ROOT).into_bytes()).await.expect("it is new"));
@@ -337,9 +337,9 @@ async fn begin(world: Rc<World>, left: Rc<Cell<bool>>) {
 
 /// Runs everything until all programs have ended.
 pub fn run(world: &Rc<World>) {
-    world.found();
+    world.bootstrap();
     let runs = Rc::new(Cell::new(true));
     world.tasks.spawn(0, begin(world.clone(), runs.clone()));
-    world.tasks.run(world.plan.work + END);
+    world.tasks.run(world.plan.work + FINISH_TIMEOUT);
     assert!(!runs.get(), "a program waits for ever");
 }

@@ -30,7 +30,7 @@ pub struct Scheduler {
     current: Cell<TaskId>,
     process: Cell<Process>,
     /// When the running task is to be resumed.
-    continues: Cell<Time>,
+    resume_at: Cell<Time>,
     new: RefCell<Vec<(TaskId, Process, Work)>>,
     woken: RefCell<Vec<TaskId>>,
     crashed: RefCell<Vec<Process>>,
@@ -47,7 +47,7 @@ impl Scheduler {
             next: Cell::new(1),
             current: Cell::new(0),
             process: Cell::new(0),
-            continues: Cell::new(Time::NEVER),
+            resume_at: Cell::new(Time::NEVER),
             new: RefCell::default(),
             woken: RefCell::default(),
             crashed: RefCell::default(),
@@ -109,7 +109,7 @@ impl Scheduler {
     }
 
     /// The running process's clock for timeouts, which stops while its machine is suspended.
-    pub fn awake(&self) -> Time {
+    pub fn monotonic_now(&self) -> Time {
         let suspended = self.suspended.borrow().get(&self.process()).copied().unwrap_or_default();
         Time(self.now().0 - suspended.0)
     }
@@ -120,7 +120,7 @@ impl Scheduler {
         poll_fn(move |_| match std::mem::replace(&mut has_waited, true) {
             true => Poll::Ready(()),
             false => {
-                self.continues.set(until);
+                self.resume_at.set(until);
                 Poll::Pending
             }
         })
@@ -169,12 +169,12 @@ impl Scheduler {
             }
             self.current.set(id);
             self.process.set(task.process);
-            self.continues.set(Time::NEVER);
+            self.resume_at.set(Time::NEVER);
             match task.work.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
                 Poll::Ready(()) => drop(tasks.remove(&id)),
                 Poll::Pending => {
                     task.step += 1;
-                    queue.push(entry(self.continues.get(), id, task.step));
+                    queue.push(entry(self.resume_at.get(), id, task.step));
                 }
             }
         }

@@ -8,26 +8,26 @@ use master_core::{Command, JobPlan, LeaderView, RULES, erasure_report};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Health reports a chunk that has waited for this long.
-const LONG: Span = Span::from_ms(16 * 60_000);
+const STALL_REPORT_DELAY: Span = Span::from_ms(16 * 60_000);
 
 /// The current or a hypothetical placement of a chunk.
 #[derive(Clone)]
-struct Placed<'a> {
+struct Placement<'a> {
     cluster: &'a Cluster,
     handle: ChunkHandle,
     stores: Vec<StoreId>,
     code: Option<ErasureCode>,
 }
 
-impl<'a> Placed<'a> {
-    fn of(cluster: &'a Cluster, handle: ChunkHandle) -> Placed<'a> {
+impl<'a> Placement<'a> {
+    fn of(cluster: &'a Cluster, handle: ChunkHandle) -> Placement<'a> {
         let config = cluster.state.config(handle).expect("it exists");
-        Placed { cluster, handle, code: config.code(), stores: config.members }
+        Placement { cluster, handle, code: config.code(), stores: config.members }
     }
 
-    fn with(&self, from: Option<StoreId>, to: StoreId) -> Placed<'a> {
+    fn with(&self, from: Option<StoreId>, to: StoreId) -> Placement<'a> {
         let stores = self.stores.iter().copied().filter(|id| Some(*id) != from).chain([to]).collect();
-        Placed { stores, ..self.clone() }
+        Placement { stores, ..self.clone() }
     }
 
     fn live(&self) -> impl Iterator<Item = StoreId> {
@@ -35,7 +35,7 @@ impl<'a> Placed<'a> {
     }
 
     /// The fewest servers or racks whose loss makes the chunk unreadable.
-    fn fatal<K: Ord>(&self, place: impl Fn(StoreId) -> K) -> usize {
+    fn losses_until_unreadable<K: Ord>(&self, place: impl Fn(StoreId) -> K) -> usize {
         let mut groups = BTreeMap::<K, usize>::new();
         self.live().for_each(|id| *groups.entry(place(id)).or_default() += 1);
         let (mut sizes, mut lost): (Vec<usize>, usize) = (groups.into_values().collect(), 0);
@@ -48,11 +48,11 @@ impl<'a> Placed<'a> {
     }
 
     fn fatal_servers(&self) -> usize {
-        self.fatal(|id| self.cluster.disk(id).register.server_uuid)
+        self.losses_until_unreadable(|id| self.cluster.disk(id).register.server_uuid)
     }
 
     fn fatal_racks(&self) -> usize {
-        self.fatal(|id| self.rack(id))
+        self.losses_until_unreadable(|id| self.rack(id))
     }
 
     fn rack(&self, id: StoreId) -> &'a str {
@@ -82,12 +82,12 @@ impl<'a> Placed<'a> {
         self.fatal_racks().min(racks.len()).min(2)
     }
 
-    fn lacks_some(&self) -> bool {
+    fn is_degraded(&self) -> bool {
         self.live().count() < self.code.map_or(self.cluster.file(self.handle).replicas, ErasureCode::strips)
     }
 
-    fn is_flawed(&self) -> bool {
-        self.lacks_some() || self.stores.iter().any(|id| self.must_leave(*id))
+    fn needs_repair_or_move(&self) -> bool {
+        self.is_degraded() || self.stores.iter().any(|id| self.must_leave(*id))
     }
 
     fn bytes(&self) -> u64 {
@@ -110,7 +110,7 @@ fn is_uncrowded(cluster: &Cluster, id: StoreId, used: u64) -> bool {
 /// Only a repair or a conversion to strips may fill a disk to the level at which the trash is purged early.
 pub fn step(cluster: &Cluster, command: &Command) {
     let (Command::Copy { handle, .. } | Command::Recode { handle, .. }) = command else { return };
-    let before = Placed::of(cluster, *handle);
+    let before = Placement::of(cluster, *handle);
     let (from, after) = match command {
         Command::Copy { target, replaces, .. } => (*replaces, before.with(*replaces, *target)),
         Command::Recode { plan: JobPlan::Rebuild { position, store }, .. } => {
@@ -118,10 +118,10 @@ pub fn step(cluster: &Cluster, command: &Command) {
             (from, before.with(from, *store))
         }
         Command::Recode { plan: JobPlan::Encode { code, stores, .. }, .. } => {
-            (None, Placed { stores: stores.clone(), code: Some(*code), ..before.clone() })
+            (None, Placement { stores: stores.clone(), code: Some(*code), ..before.clone() })
         }
         Command::Recode { plan: JobPlan::Decode { stores, .. }, .. } => {
-            (None, Placed { stores: stores.clone(), code: None, ..before.clone() })
+            (None, Placement { stores: stores.clone(), code: None, ..before.clone() })
         }
         _ => return,
     };
@@ -153,8 +153,8 @@ pub fn at_rest(cluster: &mut Cluster, directories: &[String]) {
     if cluster.state.rules() < RULES {
         return;
     }
-    cluster.sleep(LONG);
-    for chunk in cluster.files().map(|handle| Placed::of(cluster, handle)) {
+    cluster.sleep(STALL_REPORT_DELAY);
+    for chunk in cluster.files().map(|handle| Placement::of(cluster, handle)) {
         no_step_is_left(&chunk);
         no_strips_are_left(&chunk);
     }
@@ -163,11 +163,11 @@ pub fn at_rest(cluster: &mut Cluster, directories: &[String]) {
     let codes: Vec<String> =
         cluster.state.health().report(&view).problems.into_iter().map(|problem| problem.code).collect();
     let has = |wanted: &[&str]| codes.iter().any(|code| wanted.contains(&code.as_str()));
-    match cluster.files().find(|handle| Placed::of(cluster, *handle).is_flawed()) {
+    match cluster.files().find(|handle| Placement::of(cluster, *handle).needs_repair_or_move()) {
         Some(handle) => {
-            let is_told =
+            let is_reported =
                 has(&["REPAIR_STALLED", "REPLICAS_FEW", "SERVERS_FEW", "DATA_LOST", "DATA_UNAVAILABLE"]);
-            assert!(is_told, "{handle} is not where it should be, and health reports only {codes:?}");
+            assert!(is_reported, "{handle} is not where it should be, and health reports only {codes:?}");
         }
         None => assert!(!has(&["REPAIR_STALLED"]), "all chunks are well, and health reports {codes:?}"),
     }
@@ -184,7 +184,7 @@ pub fn at_rest(cluster: &mut Cluster, directories: &[String]) {
 }
 
 /// Checks that no repair or move is left that would clearly improve this chunk's placement.
-fn no_step_is_left(chunk: &Placed) {
+fn no_step_is_left(chunk: &Placement) {
     let (cluster, handle, bytes) = (chunk.cluster, chunk.handle, chunk.bytes());
     let server = |id: StoreId| cluster.disk(id).register.server_uuid;
     let dead: Vec<StoreId> = chunk.stores.iter().copied().filter(|id| !is_up(cluster, *id)).collect();
@@ -192,10 +192,13 @@ fn no_step_is_left(chunk: &Placed) {
         |id: &StoreId| is_up(cluster, *id) && !chunk.is_drained(*id) && !chunk.stores.contains(id);
     for (to, disk) in cluster.disks().filter(|(id, _)| is_candidate(id) && chunk.fatal_servers() > 0) {
         let neighbours: Vec<StoreId> = chunk.live().filter(|id| server(*id) == server(to)).collect();
-        let can_mend = neighbours.is_empty() && has_space(disk.register.capacity, disk.used(), bytes);
-        assert!(!chunk.lacks_some() || !can_mend, "{handle} lacks a replica or strip that {to} could take");
+        let can_repair = neighbours.is_empty() && has_space(disk.register.capacity, disk.used(), bytes);
+        assert!(
+            !chunk.is_degraded() || !can_repair,
+            "{handle} lacks a replica or strip that {to} could take"
+        );
         // The last of several replicas stays where it is: a swap needs another one as the primary.
-        let is_last = chunk.stores.len() == 1 && chunk.lacks_some();
+        let is_last = chunk.stores.len() == 1 && chunk.is_degraded();
         if is_last
             || !dead.is_empty()
             || !chunk.is_in_label(to)
@@ -228,27 +231,28 @@ fn no_step_is_left(chunk: &Placed) {
 
 /// Checks that a chunk whose erasure policy is off is replicated again, if each replica could get its own
 /// rack.
-fn no_strips_are_left(chunk: &Placed) {
+fn no_strips_are_left(chunk: &Placement) {
     let (cluster, file) = (chunk.cluster, chunk.cluster.file(chunk.handle));
     let policy = erasure_report(&cluster.state, file.path.as_bytes()).expect("the file exists").policy;
     if chunk.code.is_some() && chunk.fatal_servers() > 0 && policy == Some(ErasurePolicy::Off) {
-        let has_room =
+        let has_free_space =
             |id: StoreId| is_uncrowded(cluster, id, cluster.disk(id).used() + cluster.length(chunk.handle));
         let open = cluster
             .disks()
             .map(|(id, _)| id)
-            .filter(|id| is_up(cluster, *id) && !chunk.must_leave(*id) && has_room(*id));
+            .filter(|id| is_up(cluster, *id) && !chunk.must_leave(*id) && has_free_space(*id));
         let racks: BTreeSet<&str> = open.map(|id| chunk.rack(id)).collect();
         assert!(racks.len() < file.replicas, "{} stays coded, although {racks:?} have room", chunk.handle);
     }
 }
 
 /// Whether all chunks have their replicas, on disks that stay and are not crowded.
-pub fn is_well(cluster: &Cluster) -> bool {
-    let has_room = cluster.disks().all(|(id, disk)| is_uncrowded(cluster, id, disk.used() + CHUNK_BYTES_MAX));
-    has_room
+pub fn is_healthy(cluster: &Cluster) -> bool {
+    let has_free_space =
+        cluster.disks().all(|(id, disk)| is_uncrowded(cluster, id, disk.used() + CHUNK_BYTES_MAX));
+    has_free_space
         && cluster.state.rules() == RULES
-        && !cluster.files().any(|handle| Placed::of(cluster, handle).is_flawed())
+        && !cluster.files().any(|handle| Placement::of(cluster, handle).needs_repair_or_move())
 }
 
 /// Checks that rebalancing has moved little more data than the added disk received.

@@ -1,7 +1,7 @@
 //! The real masters' state with simulated disks, which carry out the masters' instructions and report their
 //! usage late.
 
-use super::{Done, checks};
+use super::{Stats, checks};
 use common::limits::REPLICATION_DEFAULT;
 use common::wire::chunk_master::{Register, StoreReply};
 use common::wire::client_master::{ExpectedKind, MasterReply, Mutation, Owner, Policy, RepairItem};
@@ -28,7 +28,7 @@ const QUIET: Span = Span::from_ms(12_000);
 /// Time limit for the cluster to settle.
 const SETTLES_WITHIN: Span = Span::from_ms(900_000);
 /// The chance that a copy or a part of a job ends in a round.
-const ENDS: f64 = 0.6;
+const COMPLETION_CHANCE: f64 = 0.6;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
@@ -68,7 +68,7 @@ pub struct File {
 
 pub struct Cluster {
     pub state: Metadata,
-    pub done: Done,
+    pub done: Stats,
     pub trace: Vec<String>,
     /// The bytes of all copies and rebuilds that have begun.
     pub moved_bytes: u64,
@@ -100,7 +100,7 @@ impl Cluster {
         let now = Time(0) + TICK;
         Cluster {
             state: Metadata::new(),
-            done: Done::default(),
+            done: Stats::default(),
             trace: vec![],
             moved_bytes: 0,
             waiting: vec![],
@@ -120,7 +120,7 @@ impl Cluster {
         }
     }
 
-    pub fn note(&mut self, what: String) {
+    pub fn add_trace(&mut self, what: String) {
         self.trace.push(format!("{} ms: {what}", self.now.0 / 1_000_000));
     }
 
@@ -169,7 +169,7 @@ impl Cluster {
         else {
             panic!("the masters refuse a new disk");
         };
-        self.note(format!("{store} of {server} in {} has {} MiB", register.rack, capacity >> 20));
+        self.add_trace(format!("{store} of {server} in {} has {} MiB", register.rack, capacity >> 20));
         self.disks.insert(
             store,
             Disk { register, condition: Condition::Up, label: "", copies: BTreeMap::new(), used: 0 },
@@ -178,7 +178,7 @@ impl Cluster {
     }
 
     pub fn set_condition(&mut self, store: StoreId, condition: Condition) {
-        self.note(format!("{store} is {condition:?}"));
+        self.add_trace(format!("{store} is {condition:?}"));
         let disk = self.disks.get_mut(&store).expect("it exists");
         disk.condition = condition;
         let register = Register { store: Some(store), used: disk.used, ..disk.register.clone() };
@@ -193,7 +193,7 @@ impl Cluster {
         let reply =
             self.mutate(Mutation::SetPolicy { path: directory.clone().into(), policy: policy.clone() });
         if !matches!(reply, Reply::Client(MasterReply::Refused { .. })) {
-            self.note(format!("{directory}: {policy:?}"));
+            self.add_trace(format!("{directory}: {policy:?}"));
             self.policies.insert(directory, policy);
         }
     }
@@ -201,7 +201,7 @@ impl Cluster {
     /// Labels a store, unless the state machine version has no tiers yet.
     pub fn set_label(&mut self, store: StoreId, label: &'static str) {
         if self.apply(Command::StoreLabel { store, label: label.into() }) == Reply::Store(StoreReply::Done) {
-            self.note(format!("{store} has the label {label}"));
+            self.add_trace(format!("{store} has the label {label}"));
             self.disks.get_mut(&store).expect("it exists").label = label;
         }
     }
@@ -211,7 +211,7 @@ impl Cluster {
         let policy = Some(ColdPolicy { label: label.into(), after_ms: 0 });
         let reply = self.mutate(Mutation::SetColdPolicy { path: directory.clone().into(), policy });
         if reply == Reply::Client(MasterReply::Done) {
-            self.note(format!("{directory}: cold label {label:?}"));
+            self.add_trace(format!("{directory}: cold label {label:?}"));
             self.cold_labels.insert(directory, label);
         }
     }
@@ -223,7 +223,7 @@ impl Cluster {
         if self.mutate(Mutation::AdoptPolicy { files, first: 0 })
             == Reply::Client(MasterReply::Unfinished(vec![]))
         {
-            self.note(format!("{directory}: its files adopt its policy"));
+            self.add_trace(format!("{directory}: its files adopt its policy"));
             for handle in handles {
                 let (before, new) =
                     (self.file(handle), self.new_file(directory, self.file(handle).path.clone()));
@@ -342,7 +342,7 @@ impl Cluster {
         self.apply(Command::Usage { stores: up.map(used).collect() });
     }
 
-    pub fn pass(&mut self, time: Span) {
+    pub fn run_for(&mut self, time: Span) {
         let end = self.now + time;
         while self.now < end {
             self.tick();
@@ -353,7 +353,7 @@ impl Cluster {
     pub fn sleep(&mut self, time: Span) {
         let proposed = self.proposed;
         self.now = self.now + time;
-        self.pass(QUIET);
+        self.run_for(QUIET);
         assert_eq!(self.proposed, proposed, "something moves in a quiet cluster");
     }
 
@@ -381,14 +381,14 @@ impl Cluster {
         }
         // Stores receive jobs in heartbeat replies, so no job ends in the round in which it begins.
         let jobs = self.state.jobs().keys().copied().collect();
-        self.lead();
+        self.leader_tick();
         self.end_copies();
         self.end_jobs(&jobs);
         self.delete_copies();
     }
 
     /// One round of the leader.
-    fn lead(&mut self) {
+    fn leader_tick(&mut self) {
         let now = self.now;
         let able =
             self.disks().filter(|(_, disk)| disk.condition == Condition::Up).map(|(id, _)| id).collect();
@@ -406,7 +406,7 @@ impl Cluster {
                 NextRepair::Nothing => break,
                 NextRepair::Skip => {}
                 NextRepair::Propose(chunk, command) => {
-                    self.note(format!("{:?}", chunk.0));
+                    self.add_trace(format!("{:?}", chunk.0));
                     let reply = self.propose(command);
                     self.repairs.on_reply(now, chunk, &reply);
                 }
@@ -423,7 +423,7 @@ impl Cluster {
     }
 
     fn propose(&mut self, command: Command) -> Reply {
-        self.note(format!("{command:?}"));
+        self.add_trace(format!("{command:?}"));
         self.proposed = self.now;
         checks::step(self, &command);
         match &command {
@@ -461,7 +461,7 @@ impl Cluster {
 
     fn end_copies(&mut self) {
         for (handle, repair) in self.state.repairs().collect::<Vec<_>>() {
-            if self.rng.random_bool(ENDS) {
+            if self.rng.random_bool(COMPLETION_CHANCE) {
                 let (epoch, replica, attempt) = (repair.epoch, repair.target, repair.attempt);
                 let primary = self.state.chunk(handle).expect("it exists").primary;
                 self.apply(Command::Join { handle, epoch, replica, attempt });
@@ -481,7 +481,7 @@ impl Cluster {
             let chunk = self.state.chunk(handle).expect("it exists").clone();
             let report = |store, report| Command::Recoded { handle, epoch: chunk.epoch, store, report };
             match job {
-                _ if !known.contains(&handle) || !self.rng.random_bool(ENDS) => {}
+                _ if !known.contains(&handle) || !self.rng.random_bool(COMPLETION_CHANCE) => {}
                 Job::Settling { .. } => _ = self.apply(report(chunk.primary, JobReport::TakenOver)),
                 Job::Building { plan, .. } => {
                     let (targets, bytes) = (plan.targets(handle), self.built_bytes(handle, &plan));

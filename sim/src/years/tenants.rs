@@ -44,9 +44,9 @@ pub fn run(cluster: &mut Cluster, rng: &mut StdRng) {
             tenants[1..].iter().flat_map(|tenant| fill(cluster, rng, tenant, quota)).collect::<Vec<_>>();
         accounts_add_up(cluster);
         busy.into_iter().for_each(|handle| cluster.move_to_trash(handle));
-        cluster.pass(Span::from_ms(ORPHAN_UNEXTENDED_FULL_MS + 1));
+        cluster.run_for(Span::from_ms(ORPHAN_UNEXTENDED_FULL_MS + 1));
         cluster.reclaim();
-        cluster.pass(REPORTED_WITHIN);
+        cluster.run_for(REPORTED_WITHIN);
         assert!(cluster.state.chunk(kept).is_some(), "others have pushed out the trash of {}", tenants[0]);
         accounts_add_up(cluster);
     }

@@ -105,7 +105,7 @@ impl CodedLoad {
     }
 
     /// Marks the time of the fault, and returns it.
-    pub fn mark(&self) -> Instant {
+    pub fn mark_fault(&self) -> Instant {
         self.progress.has_fault_begun.store(true, Ordering::Relaxed);
         Instant::now()
     }

@@ -23,7 +23,7 @@ const BYTES_MAX: usize = 8 << 20;
 const OPEN_MAX: usize = 5;
 const SNAPSHOTS_MAX: usize = 4;
 /// How long a mount may return outdated names and attributes after a change through the other mount.
-const BELIEVED: Duration = Duration::from_millis(1300);
+const CACHE_TIMEOUT: Duration = Duration::from_millis(1300);
 
 /// Numbers of changes made and of files verified.
 pub struct ProgramReport {
@@ -62,11 +62,11 @@ pub struct Program {
     trace: File,
     client: Client,
     runtime: Handle,
-    told: ProgramReport,
+    report: ProgramReport,
 }
 
 /// Returns an error with the first difference between two contents.
-fn same(found: &[u8], wanted: &[u8]) -> anyhow::Result<()> {
+fn check_equal(found: &[u8], wanted: &[u8]) -> anyhow::Result<()> {
     let first = found.iter().zip(wanted).position(|(one, other)| one != other);
     ensure!(
         found == wanted,
@@ -109,7 +109,7 @@ impl Program {
             trace: File::create(home.join(format!("trace-{seed}.txt")))?,
             client,
             runtime: Handle::current(),
-            told: ProgramReport { changes: 0, verified: 0 },
+            report: ProgramReport { changes: 0, verified: 0 },
         })
     }
 
@@ -124,18 +124,18 @@ impl Program {
             65..68 => self.link(),
             68..76 => self.clone(),
             76..78 => self.snapshot(),
-            78..82 => self.look_into_snapshot(),
+            78..82 => self.verify_snapshot_file(),
             82..86 => self.punch(),
             86..91 => self.open_or_close(),
             91..93 => self.change_mode(),
-            _ => self.look(),
+            _ => self.verify_random_file(),
         }
     }
 
     /// Checks all files at the end.
     pub fn end(mut self) -> anyhow::Result<ProgramReport> {
         self.open.clear();
-        std::thread::sleep(BELIEVED);
+        std::thread::sleep(CACHE_TIMEOUT);
         let found = |directory: PathBuf| {
             let entries = fs::read_dir(directory)?.collect::<Result<Vec<_>, _>>()?;
             anyhow::Ok(entries.into_iter().map(|e| e.file_name().into_string().expect("ours")).collect())
@@ -154,13 +154,13 @@ impl Program {
         for (snapshot, names) in std::mem::take(&mut self.snapshots) {
             for (name, bytes) in &names {
                 self.check(0, &format!(".snapshot/{snapshot}/{name}"), bytes)?;
-                self.told.verified += 1;
+                self.report.verified += 1;
             }
             self.delete_snapshot(&snapshot)?;
         }
-        self.told.verified += self.names.len() as u64;
+        self.report.verified += self.names.len() as u64;
         fs::remove_dir_all(self.mounts[0].join(&self.directory))?;
-        Ok(self.told)
+        Ok(self.report)
     }
 
     // --- names and mounts ------------------------------------------------------------------
@@ -171,7 +171,7 @@ impl Program {
 
     /// An existing name. With strict mounts it is mostly one of an open file, which is then changed through
     /// the other mount, too.
-    fn some(&mut self) -> Option<(String, usize)> {
+    fn existing_name(&mut self) -> Option<(String, usize)> {
         if self.is_strict && self.rng.random_bool(0.6) {
             let open: BTreeSet<usize> = self.open.iter().map(|open| open.id).collect();
             let names = self.names.iter().filter(|(_, id)| open.contains(id));
@@ -183,14 +183,14 @@ impl Program {
     }
 
     /// A name that may exist or not.
-    fn any(&mut self) -> String {
+    fn random_name(&mut self) -> String {
         let directory = DIRECTORIES.choose(&mut self.rng).expect("some");
         format!("{directory}/f{}", self.rng.random_range(0..NAMES))
     }
 
     /// Chooses the mount for an operation on these names: the mount that has one of the files open, if any.
     /// Waits until changes made through the other mount are visible there.
-    fn mount(&mut self, names: &[&str]) -> Option<usize> {
+    fn choose_mount(&mut self, names: &[&str]) -> Option<usize> {
         if self.is_strict {
             return Some(self.rng.random_range(0..2));
         }
@@ -200,7 +200,7 @@ impl Program {
         // The last change through each mount, if the other one may not see it yet.
         let last = [0, 1].map(|mount| {
             let changed = names.iter().filter_map(|name| self.changed.get(*name)?[mount]);
-            changed.max().filter(|at| at.elapsed() < BELIEVED)
+            changed.max().filter(|at| at.elapsed() < CACHE_TIMEOUT)
         });
         let mount = match held.len() {
             0 if last[0] != last[1] && self.rng.random_bool(0.8) => usize::from(last[1] > last[0]),
@@ -209,18 +209,18 @@ impl Program {
             _ => return None,
         };
         if let Some(at) = last[1 - mount] {
-            std::thread::sleep(BELIEVED.saturating_sub(at.elapsed()));
+            std::thread::sleep(CACHE_TIMEOUT.saturating_sub(at.elapsed()));
         }
         Some(mount)
     }
 
-    fn changes(&mut self, mount: usize, name: &str) {
+    fn record_change(&mut self, mount: usize, name: &str) {
         self.changed.entry(name.to_owned()).or_default()[mount] = Some(Instant::now());
     }
 
     /// Writes the next operation to the trace.
     fn trace_operation(&mut self, what: std::fmt::Arguments<'_>) -> anyhow::Result<()> {
-        self.told.changes += 1;
+        self.report.changes += 1;
         Ok(writeln!(self.trace, "{what}")?)
     }
 
@@ -242,7 +242,7 @@ impl Program {
     }
 
     /// An offset for a write: mostly within the file, or at its end.
-    fn place(&mut self, id: usize, len: usize) -> usize {
+    fn write_offset(&mut self, id: usize, len: usize) -> usize {
         let has = self.files[id].bytes.len();
         let at = match self.rng.random_range(0..8) {
             0..3 => has,
@@ -256,19 +256,19 @@ impl Program {
     // --- changes ---------------------------------------------------------------------------
 
     fn write(&mut self) -> anyhow::Result<()> {
-        let name = match self.some() {
+        let name = match self.existing_name() {
             Some((name, _)) if self.rng.random_bool(0.8) => name,
-            _ => self.any(),
+            _ => self.random_name(),
         };
-        let Some(mount) = self.mount(&[&name]) else { return Ok(()) };
+        let Some(mount) = self.choose_mount(&[&name]) else { return Ok(()) };
         let is_new = !self.names.contains_key(&name);
         let id = if is_new { self.new_file(&name) } else { self.names[&name] };
         if is_new {
-            self.changes(mount, &name);
+            self.record_change(mount, &name);
         }
         let data = self.random_bytes();
         let appends = self.files[id].bytes.len() + data.len() <= BYTES_MAX && self.rng.random_bool(0.3);
-        let at = if appends { self.files[id].bytes.len() } else { self.place(id, data.len()) };
+        let at = if appends { self.files[id].bytes.len() } else { self.write_offset(id, data.len()) };
         self.trace_operation(format_args!("write {mount} {name} {at} {} appends {appends}", data.len()))?;
         let mut options = OpenOptions::new();
         let options = options.create(true).read(true).append(appends).write(!appends);
@@ -286,8 +286,8 @@ impl Program {
     }
 
     fn truncate(&mut self) -> anyhow::Result<()> {
-        let Some((name, id)) = self.some() else { return Ok(()) };
-        let Some(mount) = self.mount(&[&name]) else { return Ok(()) };
+        let Some((name, id)) = self.existing_name() else { return Ok(()) };
+        let Some(mount) = self.choose_mount(&[&name]) else { return Ok(()) };
         let has = self.files[id].bytes.len();
         let len = match self.rng.random_range(0..4) {
             0 => 0,
@@ -308,18 +308,18 @@ impl Program {
     }
 
     fn unlink(&mut self) -> anyhow::Result<()> {
-        let Some((name, _)) = self.some() else { return Ok(()) };
-        let Some(mount) = self.mount(&[&name]) else { return Ok(()) };
+        let Some((name, _)) = self.existing_name() else { return Ok(()) };
+        let Some(mount) = self.choose_mount(&[&name]) else { return Ok(()) };
         self.trace_operation(format_args!("unlink {mount} {name}"))?;
         fs::remove_file(self.path(mount, &name))?;
         self.names.remove(&name);
-        self.changes(mount, &name);
+        self.record_change(mount, &name);
         Ok(())
     }
 
     fn rename(&mut self) -> anyhow::Result<()> {
-        let (Some((from, id)), to) = (self.some(), self.any()) else { return Ok(()) };
-        let Some(mount) = self.mount(&[&from, &to]) else { return Ok(()) };
+        let (Some((from, id)), to) = (self.existing_name(), self.random_name()) else { return Ok(()) };
+        let Some(mount) = self.choose_mount(&[&from, &to]) else { return Ok(()) };
         self.trace_operation(format_args!("rename {mount} {from} {to}"))?;
         fs::rename(self.path(mount, &from), self.path(mount, &to))?;
         if self.names.get(&to) != Some(&id) {
@@ -327,40 +327,40 @@ impl Program {
             self.names.remove(&from);
             self.names.insert(to.clone(), id);
         }
-        self.changes(mount, &from);
-        self.changes(mount, &to);
+        self.record_change(mount, &from);
+        self.record_change(mount, &to);
         Ok(())
     }
 
     fn link(&mut self) -> anyhow::Result<()> {
-        let (Some((from, id)), to) = (self.some(), self.any()) else { return Ok(()) };
-        let Some(mount) = self.mount(&[&from, &to]).filter(|_| !self.names.contains_key(&to)) else {
+        let (Some((from, id)), to) = (self.existing_name(), self.random_name()) else { return Ok(()) };
+        let Some(mount) = self.choose_mount(&[&from, &to]).filter(|_| !self.names.contains_key(&to)) else {
             return Ok(());
         };
         self.trace_operation(format_args!("link {mount} {from} {to}"))?;
         fs::hard_link(self.path(mount, &from), self.path(mount, &to))?;
         self.names.insert(to.clone(), id);
-        self.changes(mount, &to);
+        self.record_change(mount, &to);
         Ok(())
     }
 
     /// Copies a file or a part of it by reference, also from a snapshot, and replaces the content of another
     /// file.
     fn clone(&mut self) -> anyhow::Result<()> {
-        let to = self.any();
+        let to = self.random_name();
         let snapshot = self.snapshots.iter().choose(&mut self.rng).filter(|_| self.rng.random_bool(0.3));
         let (from, bytes, mount) = match snapshot {
             Some((snapshot, names)) => {
                 let Some((name, bytes)) = names.iter().choose(&mut self.rng) else { return Ok(()) };
                 let (from, bytes) = (format!(".snapshot/{snapshot}/{name}"), bytes.clone());
-                (from, bytes, self.mount(&[&to]))
+                (from, bytes, self.choose_mount(&[&to]))
             }
             None => {
-                let Some((name, id)) = self.some() else { return Ok(()) };
+                let Some((name, id)) = self.existing_name() else { return Ok(()) };
                 if self.names.get(&to) == Some(&id) {
                     return Ok(());
                 }
-                let (bytes, mount) = (self.files[id].bytes.clone(), self.mount(&[&name, &to]));
+                let (bytes, mount) = (self.files[id].bytes.clone(), self.choose_mount(&[&name, &to]));
                 (name, bytes, mount)
             }
         };
@@ -388,7 +388,7 @@ impl Program {
         let id = match self.names.get(&to) {
             Some(id) => *id,
             None => {
-                self.changes(mount, &to);
+                self.record_change(mount, &to);
                 self.new_file(&to)
             }
         };
@@ -400,8 +400,8 @@ impl Program {
     }
 
     fn punch(&mut self) -> anyhow::Result<()> {
-        let Some((name, id)) = self.some() else { return Ok(()) };
-        let Some(mount) = self.mount(&[&name]) else { return Ok(()) };
+        let Some((name, id)) = self.existing_name() else { return Ok(()) };
+        let Some(mount) = self.choose_mount(&[&name]) else { return Ok(()) };
         let has = self.files[id].bytes.len();
         if has == 0 {
             return Ok(());
@@ -416,15 +416,15 @@ impl Program {
     }
 
     fn change_mode(&mut self) -> anyhow::Result<()> {
-        let Some((name, id)) = self.some() else { return Ok(()) };
-        let Some(mount) = self.mount(&[&name]) else { return Ok(()) };
+        let Some((name, id)) = self.existing_name() else { return Ok(()) };
+        let Some(mount) = self.choose_mount(&[&name]) else { return Ok(()) };
         let mode = self.rng.random_range(0o400..0o777);
         self.trace_operation(format_args!("chmod {mount} {name} {mode:o}"))?;
         fs::set_permissions(self.path(mount, &name), Permissions::from_mode(mode))?;
         self.files[id].mode = Some(mode);
         let names: Vec<String> =
             self.names.iter().filter(|(_, of)| **of == id).map(|(name, _)| name.clone()).collect();
-        names.iter().for_each(|name| self.changes(mount, name));
+        names.iter().for_each(|name| self.record_change(mount, name));
         Ok(())
     }
 
@@ -437,8 +437,8 @@ impl Program {
             self.open.swap_remove(n);
             return Ok(());
         }
-        let Some((name, id)) = self.some() else { return Ok(()) };
-        let Some(mount) = self.mount(&[&name]) else { return Ok(()) };
+        let Some((name, id)) = self.existing_name() else { return Ok(()) };
+        let Some(mount) = self.choose_mount(&[&name]) else { return Ok(()) };
         let (appends, syncs) = (self.rng.random_bool(0.3), self.rng.random_bool(0.2));
         self.trace_operation(format_args!(
             "open {} {mount} {name} appends {appends} syncs {syncs}",
@@ -478,7 +478,7 @@ impl Program {
                 let wanted = &self.files[id].bytes[start..has.min(start + len)];
                 let mut bytes = vec![0; wanted.len()];
                 self.open[n].file.read_exact_at(&mut bytes, start as u64)?;
-                same(&bytes, wanted).with_context(|| format!("open {n}, from {start} on"))?;
+                check_equal(&bytes, wanted).with_context(|| format!("open {n}, from {start} on"))?;
             }
         }
         Ok(())
@@ -487,7 +487,7 @@ impl Program {
     fn write_to(&mut self, n: usize) -> anyhow::Result<()> {
         let (id, appends) = (self.open[n].id, self.open[n].appends);
         let data = self.random_bytes();
-        let at = if appends { self.files[id].bytes.len() } else { self.place(id, data.len()) };
+        let at = if appends { self.files[id].bytes.len() } else { self.write_offset(id, data.len()) };
         if at + data.len() > BYTES_MAX {
             return Ok(());
         }
@@ -511,7 +511,7 @@ impl Program {
             self.delete_snapshot(&name)?;
             self.snapshots.remove(&name);
         }
-        let name = format!("s{}", self.told.changes);
+        let name = format!("s{}", self.report.changes);
         self.trace_operation(format_args!("snapshot {name}"))?;
         // Without a sync, the snapshot could contain recent writes or not.
         self.open.iter().try_for_each(|open| open.file.sync_all())?;
@@ -527,37 +527,37 @@ impl Program {
         Ok(self.runtime.block_on(self.client.delete_snapshot(&path, name.as_bytes()))?)
     }
 
-    fn look_into_snapshot(&mut self) -> anyhow::Result<()> {
+    fn verify_snapshot_file(&mut self) -> anyhow::Result<()> {
         let Some((snapshot, names)) = self.snapshots.iter().choose(&mut self.rng) else { return Ok(()) };
         let mount = self.rng.random_range(0..2);
         let Some((name, bytes)) = names.iter().choose(&mut self.rng) else { return Ok(()) };
         self.check(mount, &format!(".snapshot/{snapshot}/{name}"), bytes)?;
-        self.told.verified += 1;
+        self.report.verified += 1;
         Ok(())
     }
 
     // --- checks ----------------------------------------------------------------------------
 
-    fn look(&mut self) -> anyhow::Result<()> {
-        let Some((name, id)) = self.some() else { return Ok(()) };
-        let Some(mount) = self.mount(&[&name]) else { return Ok(()) };
+    fn verify_random_file(&mut self) -> anyhow::Result<()> {
+        let Some((name, id)) = self.existing_name() else { return Ok(()) };
+        let Some(mount) = self.choose_mount(&[&name]) else { return Ok(()) };
         self.check(mount, &name, &self.files[id].bytes)?;
         if let Some(wanted) = self.files[id].mode {
             let mode = self.path(mount, &name).metadata()?.permissions().mode() & 0o777;
             ensure!(mode == wanted, "{name} has mode {mode:o}, and should have {wanted:o}");
         }
-        self.told.verified += 1;
+        self.report.verified += 1;
         Ok(())
     }
 
     fn check(&self, mount: usize, name: &str, wanted: &[u8]) -> anyhow::Result<()> {
         let path = self.path(mount, name);
         let found = fs::read(&path).with_context(|| format!("{}: read", path.display()))?;
-        same(&found, wanted).with_context(|| path.display().to_string())?;
+        check_equal(&found, wanted).with_context(|| path.display().to_string())?;
         let len = fs::metadata(&path)?.len();
         if len != wanted.len() as u64 {
             // The length may have been cached before the file was opened.
-            std::thread::sleep(BELIEVED);
+            std::thread::sleep(CACHE_TIMEOUT);
             let len = fs::metadata(&path)?.len();
             if len != wanted.len() as u64 {
                 bail!("{}: it is said to have {len} bytes, and has {}", path.display(), wanted.len());
