@@ -19,6 +19,7 @@ mod masters;
 pub mod plan;
 mod range_reads;
 mod recovery;
+pub mod scenarios;
 mod snapshots;
 mod strips;
 mod truncations;

@@ -7,7 +7,8 @@
 use common::Mutant;
 use common::mutant::switch;
 use sim::run::{run, shrink};
-use sim::world::plan::{Options, Plan, scenarios};
+use sim::world::plan::{Options, Plan};
+use sim::world::scenarios::scenarios;
 use sim::write_behind;
 use sim::{coherence, lengths, years};
 

@@ -5,7 +5,8 @@ mod seeds;
 use seeds::seeds;
 use sim::run::{RunStats, run};
 use sim::world::World;
-use sim::world::plan::{Plan, scenarios};
+use sim::world::plan::Plan;
+use sim::world::scenarios::scenarios;
 
 fn check(scenario: &str, default: u64) {
     let scenarios = scenarios();
