@@ -15,6 +15,7 @@ pub use unfinished::check_directory;
 
 use crate::files;
 use crate::net::Net;
+use crate::process::ProcessStatus;
 use crate::shell::word;
 use crate::timeline::{self, MarkKind};
 use anyhow::{Context, anyhow, bail, ensure};
@@ -468,6 +469,7 @@ impl Cluster {
         // The kernel kills the worker when its parent ends. A worker that waits for a hung disk ends only
         // after that.
         let began = Instant::now();
+        let is_running = |pid| ProcessStatus::read(pid).is_ok_and(|status| status.is_alive());
         while worker.is_some_and(is_running) && began.elapsed() < KILLED_WITHIN {
             std::thread::sleep(Duration::from_millis(1));
         }
@@ -567,12 +569,6 @@ impl Drop for KilledOnDrop {
 pub fn child_of(pid: u32) -> Option<u32> {
     let path = format!("/proc/{pid}/task/{pid}/children");
     std::fs::read_to_string(path).ok()?.split_whitespace().next()?.parse().ok()
-}
-
-/// Whether a process still runs.
-fn is_running(pid: u32) -> bool {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    stat.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with(['Z', 'X']))
 }
 
 /// Sends a signal to a process, unless it has ended already. Minimal systems have no program `kill`.

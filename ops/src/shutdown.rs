@@ -1,5 +1,6 @@
 //! Ends a command early: after a signal, or when the process that started it has ended.
 
+use crate::process::ProcessStatus;
 use rustix::process::{Signal, getpid, getppid, kill_process};
 use std::future::poll_fn;
 use std::io;
@@ -25,7 +26,7 @@ pub fn service_signal() -> io::Result<impl Future<Output = SignalKind>> {
 
 /// Waits for SIGHUP, SIGINT or SIGTERM. Signals in `ignorable` stay ignored if the process started that way.
 fn signal_unless_ignored(ignorable: &[SignalKind]) -> io::Result<impl Future<Output = SignalKind> + use<>> {
-    let ignored = ignored_signals(&std::fs::read_to_string("/proc/self/status")?);
+    let ignored = ProcessStatus::read("self")?.ignored_signals();
     let mut signals = vec![];
     for kind in [SignalKind::hangup(), SignalKind::interrupt(), SignalKind::terminate()] {
         if ignored & (1 << (kind.as_raw_value() - 1)) == 0 || !ignorable.contains(&kind) {
@@ -36,13 +37,6 @@ fn signal_unless_ignored(ignorable: &[SignalKind]) -> io::Result<impl Future<Out
         let came = signals.iter_mut().find_map(|(kind, all)| all.poll_recv(cx).is_ready().then_some(*kind));
         came.map_or(Poll::Pending, Poll::Ready)
     }))
-}
-
-/// The signals that a process ignores, one bit for each, beginning with signal 1. `status` is the text of
-/// `/proc/PID/status`.
-fn ignored_signals(status: &str) -> u64 {
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0)
 }
 
 /// Sends SIGTERM to this process when the process that started it ends.
@@ -59,17 +53,4 @@ pub fn end_with_parent() -> io::Result<()> {
         }
     })?;
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn ignored_signals_are_read_from_the_kernel() {
-        let status =
-            "Name:\tx\nSigBlk:\t0000000000000000\nSigIgn:\t0000000000001001\nSigCgt:\t0000000000000002\n";
-        assert_eq!(ignored_signals(status), 0x1001);
-        assert_eq!(ignored_signals(""), 0);
-    }
 }

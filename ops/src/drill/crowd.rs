@@ -7,6 +7,7 @@ use super::many::make_files;
 use super::mounted::DrillMount;
 use super::outcome::Outcome;
 use crate::cluster::{Cluster, Spec};
+use crate::process::ProcessStatus;
 use crate::timeline::Operation;
 use anyhow::{Context, bail, ensure};
 use client::{Client, Config};
@@ -39,11 +40,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const APPEND_DURATION: Duration = Duration::from_secs(15);
 const APPEND_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Resident memory of a process in bytes.
 pub(super) fn resident_bytes(pid: u32) -> anyhow::Result<u64> {
-    let text = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let line = text.lines().find_map(|l| l.strip_prefix("VmRSS:")).context("no VmRSS")?;
-    Ok(line.trim().trim_end_matches(" kB").parse::<u64>()? * 1024)
+    ProcessStatus::read(pid)?.resident_bytes()
 }
 
 /// The processes that serve requests: masters, and the workers of chunkservers.
