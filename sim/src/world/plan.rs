@@ -3,7 +3,7 @@
 //!
 //! To add a fault, add it to `FaultKind` and its number to `Options`, create it in `Plan::new`, draw the number in
 //! `Options::draw`, and use it in `varied` and one more scenario in `scenarios.rs`. `World::inject` carries it out. A new
-//! scenario also needs a line in `sim/tests/world.rs`.
+//! scenario also needs a line in `sim/tests/simulator/world.rs`.
 
 use common::ErasureCode;
 use common::limits::MIN_REPLICAS;

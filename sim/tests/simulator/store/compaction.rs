@@ -1,6 +1,7 @@
 //! Tests compaction: the space of deleted files becomes usable at a bounded cost, and no byte is lost on the way.
 
 use super::*;
+use crate::seeds::seeds;
 use chunkserver_core::store::alloc::Blocks;
 use common::wire::chunk_master::RepairInstruction;
 use rand::seq::{IteratorRandom, SliceRandom};
@@ -427,7 +428,7 @@ impl Churn {
 
 #[test]
 fn nothing_is_lost_or_leaked_while_a_store_compacts() {
-    for seed in seeds::seeds(10) {
+    for seed in seeds(10) {
         let moved = Churn::run(seed).unwrap_or_else(|why| panic!("SEED={seed}: {why}"));
         assert!(moved > MIB as u64, "SEED={seed}: only {moved} bytes were moved");
     }

@@ -1,14 +1,13 @@
 //! Mounts that delay their changes of names, with many seeds.
 
-mod seeds;
-
+use crate::seeds::seeds;
 use sim::write_behind::{Stats, run};
 
 const SEEDS: u64 = 150;
 
 #[test]
 fn mounts_that_delay_changes_agree_with_one_tree() {
-    let seeds = seeds::seeds(SEEDS);
+    let seeds = seeds(SEEDS);
     let mut all = Stats::default();
     for seed in seeds.clone() {
         match run(seed) {

@@ -1,14 +1,13 @@
 //! Mounts that cache names and attributes, with many seeds.
 
-mod seeds;
-
+use crate::seeds::seeds;
 use sim::coherence::{Stats, run};
 
 const SEEDS: u64 = 150;
 
 #[test]
 fn every_mount_sees_each_finished_change() {
-    let seeds = seeds::seeds(SEEDS);
+    let seeds = seeds(SEEDS);
     let mut all = Stats::default();
     for seed in seeds.clone() {
         match run(seed) {

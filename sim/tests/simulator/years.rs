@@ -1,7 +1,6 @@
 //! The lives of uneven clusters, with many seeds.
 
-mod seeds;
-
+use crate::seeds::seeds;
 use sim::years::{Stats, run};
 
 const SEEDS: u64 = 40;
@@ -21,7 +20,7 @@ fn lives_that_failed_once() {
 
 #[test]
 fn chunks_get_to_their_places_safely_and_stay_there() {
-    let seeds = seeds::seeds(SEEDS);
+    let seeds = seeds(SEEDS);
     let mut all = Stats::default();
     for seed in seeds.clone() {
         match run(seed) {

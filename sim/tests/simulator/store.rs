@@ -995,18 +995,10 @@ fn tombstones_are_forgotten_and_no_deleted_chunk_returns() {
     assert!(one.node.chunk_view(ChunkHandle(3)).is_some());
 }
 
-#[path = "store/changes.rs"]
 mod changes;
-#[path = "store/compaction.rs"]
 mod compaction;
-#[path = "store/gather.rs"]
 mod gather;
-#[path = "store/log_end.rs"]
 mod log_end;
-#[path = "store/read_errors.rs"]
 mod read_errors;
-#[path = "store/room.rs"]
 mod room;
-mod seeds;
-#[path = "store/trim.rs"]
 mod trim;

@@ -1,8 +1,6 @@
 //! Runs the simulator with many seeds in each scenario.
 
-mod seeds;
-
-use seeds::seeds;
+use crate::seeds::seeds;
 use sim::run::{RunStats, run};
 use sim::world::World;
 use sim::world::plan::Plan;
@@ -164,40 +162,40 @@ fn runs_with_the_same_seed_are_equal() {
 #[test]
 fn plans_that_failed_once() {
     for text in [
-        include_str!("plans/lost-birth.json"),
-        include_str!("plans/lost-birth-unnoticed.json"),
-        include_str!("plans/answer-to-an-earlier-life.json"),
-        include_str!("plans/nobody-has-it.json"),
-        include_str!("plans/snapshot-unheard-of.json"),
-        include_str!("plans/no-room-once.json"),
-        include_str!("plans/member-unknowing.json"),
-        include_str!("plans/gone-taken-over.json"),
-        include_str!("plans/copied-twice.json"),
-        include_str!("plans/fork-of-a-restarted-primary.json"),
-        include_str!("plans/fork-of-a-replaced-primary.json"),
-        include_str!("plans/fork-of-an-earlier-epoch.json"),
-        include_str!("plans/read-behind-a-late-fork.json"),
-        include_str!("plans/read-behind-a-refused-fork.json"),
-        include_str!("plans/read-behind-a-refused-join.json"),
-        include_str!("plans/read-behind-a-late-join.json"),
-        include_str!("plans/read-behind-a-refused-report.json"),
-        include_str!("plans/clone-of-a-lost-chunk.json"),
-        include_str!("plans/answer-to-an-earlier-lease.json"),
-        include_str!("plans/truncation-at-a-new-primary.json"),
-        include_str!("plans/dropped-batch-in-the-next-segment.json"),
-        include_str!("plans/truncation-at-a-former-replica.json"),
-        include_str!("plans/truncation-at-a-primary-that-was-down.json"),
-        include_str!("plans/takeover-for-a-snapshot.json"),
-        include_str!("plans/placeholders-of-readers.json"),
-        include_str!("plans/refusal-of-an-old-primary.json"),
-        include_str!("plans/old-copy-ahead-of-its-primary.json"),
-        include_str!("plans/clone-of-a-deleted-snapshot.json"),
-        include_str!("plans/corrupt-after-a-needless-fork.json"),
-        include_str!("plans/truncation-of-strips-in-a-snapshot.json"),
-        include_str!("plans/copy-begun-before-a-takeover.json"),
-        include_str!("plans/strip-of-an-earlier-conversion.json"),
-        include_str!("plans/deleted-before-its-records-were-written.json"),
-        include_str!("plans/old-copy-of-a-trimmed-chunk.json"),
+        include_str!("../plans/lost-birth.json"),
+        include_str!("../plans/lost-birth-unnoticed.json"),
+        include_str!("../plans/answer-to-an-earlier-life.json"),
+        include_str!("../plans/nobody-has-it.json"),
+        include_str!("../plans/snapshot-unheard-of.json"),
+        include_str!("../plans/no-room-once.json"),
+        include_str!("../plans/member-unknowing.json"),
+        include_str!("../plans/gone-taken-over.json"),
+        include_str!("../plans/copied-twice.json"),
+        include_str!("../plans/fork-of-a-restarted-primary.json"),
+        include_str!("../plans/fork-of-a-replaced-primary.json"),
+        include_str!("../plans/fork-of-an-earlier-epoch.json"),
+        include_str!("../plans/read-behind-a-late-fork.json"),
+        include_str!("../plans/read-behind-a-refused-fork.json"),
+        include_str!("../plans/read-behind-a-refused-join.json"),
+        include_str!("../plans/read-behind-a-late-join.json"),
+        include_str!("../plans/read-behind-a-refused-report.json"),
+        include_str!("../plans/clone-of-a-lost-chunk.json"),
+        include_str!("../plans/answer-to-an-earlier-lease.json"),
+        include_str!("../plans/truncation-at-a-new-primary.json"),
+        include_str!("../plans/dropped-batch-in-the-next-segment.json"),
+        include_str!("../plans/truncation-at-a-former-replica.json"),
+        include_str!("../plans/truncation-at-a-primary-that-was-down.json"),
+        include_str!("../plans/takeover-for-a-snapshot.json"),
+        include_str!("../plans/placeholders-of-readers.json"),
+        include_str!("../plans/refusal-of-an-old-primary.json"),
+        include_str!("../plans/old-copy-ahead-of-its-primary.json"),
+        include_str!("../plans/clone-of-a-deleted-snapshot.json"),
+        include_str!("../plans/corrupt-after-a-needless-fork.json"),
+        include_str!("../plans/truncation-of-strips-in-a-snapshot.json"),
+        include_str!("../plans/copy-begun-before-a-takeover.json"),
+        include_str!("../plans/strip-of-an-earlier-conversion.json"),
+        include_str!("../plans/deleted-before-its-records-were-written.json"),
+        include_str!("../plans/old-copy-of-a-trimmed-chunk.json"),
     ] {
         let plan: Plan = serde_json::from_str(text).unwrap();
         plan.check().unwrap();

@@ -1,5 +1,5 @@
 //! Checks that the simulator finds each deliberate fault (`common::Mutant`) within a bounded number of runs.
-//! `cargo test --test mutants -- --ignored --nocapture` prints how many runs it took. `MUTANT=name`
+//! `cargo test --test simulator mutants:: -- --ignored --nocapture` prints how many runs it took. `MUTANT=name`
 //! tries only one fault, `SCENARIO=name` only one scenario, and `RUNS=n` sets the number of runs. `SAVE=file`
 //! writes a reduced plan that finds the fault.
 #![cfg(debug_assertions)]
@@ -84,11 +84,11 @@ fn made_for(mutant: Mutant) -> Option<(&'static str, u64)> {
 /// A saved plan for a fault that only one run in thousands finds.
 fn plan_for(mutant: Mutant) -> Option<&'static str> {
     match mutant {
-        Mutant::CopyStays => Some(include_str!("plans/copied-twice.json")),
-        Mutant::CutAtOtherStore => Some(include_str!("plans/truncation-at-a-new-primary.json")),
-        Mutant::CutWithOldEpoch => Some(include_str!("plans/truncation-at-a-primary-that-was-down.json")),
-        Mutant::StripsMixed => Some(include_str!("plans/strip-of-an-earlier-conversion.json")),
-        Mutant::TakenOverUnasked => Some(include_str!("plans/gone-taken-over.json")),
+        Mutant::CopyStays => Some(include_str!("../plans/copied-twice.json")),
+        Mutant::CutAtOtherStore => Some(include_str!("../plans/truncation-at-a-new-primary.json")),
+        Mutant::CutWithOldEpoch => Some(include_str!("../plans/truncation-at-a-primary-that-was-down.json")),
+        Mutant::StripsMixed => Some(include_str!("../plans/strip-of-an-earlier-conversion.json")),
+        Mutant::TakenOverUnasked => Some(include_str!("../plans/gone-taken-over.json")),
         _ => None,
     }
 }

@@ -1,6 +1,6 @@
 //! Checks all states of the stores' core within small bounds: one chunk with three replicas, appends, a crash
 //! of any replica at any moment, and the takeovers and repairs that follow. The larger bounds take minutes:
-//! `cargo test --test model -- --ignored --nocapture`.
+//! `cargo test --test simulator model:: -- --ignored --nocapture`.
 
 use sim::model::{Bounds, check};
 

@@ -1,0 +1,15 @@
+//! All tests of the simulator, in one program so that they are built only once. `cargo test --test simulator world::`
+//! runs one module. Mutants and captured panics are thread-local, so the tests can share a process.
+
+mod client_limit;
+mod coherence;
+mod failure_reports;
+mod jsonl;
+mod lengths;
+mod model;
+mod mutants;
+mod seeds;
+mod store;
+mod world;
+mod write_behind;
+mod years;
