@@ -51,8 +51,7 @@ impl Results {
         Results(lines.into_iter().filter_map(|line| serde_json::from_value(line).ok()).collect())
     }
 
-    /// Compares these results with an earlier run. Each earlier row is matched once, since two loads can have
-    /// the same name.
+    /// Compares with an earlier run. Each earlier row matches once, since loads can share a name.
     pub(crate) fn since(&self, earlier: &Results) -> Vec<Change> {
         let mut unused: Vec<&Figures> = earlier.0.iter().collect();
         let change = |now: &Figures| {

@@ -254,8 +254,7 @@ impl Bench {
         Ok(sum)
     }
 
-    /// Waits until no copy is in progress, then returns the disk I/O. The disks are never idle, because of
-    /// the scrub.
+    /// The disk I/O once no copy is in progress. The scrub keeps the disks from ever being idle.
     async fn disk_io_when_settled(&self) -> anyhow::Result<DiskIo> {
         erasure::wait_until_settled(&self.client).await?;
         self.disk_io()

@@ -24,9 +24,7 @@ const REGION_BYTES: u64 = 4 << 20;
 const RECORD_BYTES: usize = WRITE_BYTES_MAX / 4;
 /// Size of each file that is read, in MiB.
 const FILE_MIB: u64 = 128;
-/// Number of files that are read.
 const FILES: u32 = 16;
-/// Number of replicas of each chunk.
 const REPLICAS: f64 = 3.0;
 /// Number of masters. Together they correspond to the paper's master and its two replicas.
 const MASTERS: u32 = 3;
@@ -71,7 +69,6 @@ pub struct Experiment {
     pub clients: Vec<u32>,
     /// Capacity of the network.
     pub links: Links,
-    /// Duration of each measurement in seconds.
     pub seconds: u64,
     /// Whether the cluster is closed, so that connections are encrypted.
     pub is_encrypted: bool,

@@ -16,7 +16,6 @@ use std::time::{Duration, Instant};
 pub struct LoadPlan {
     /// Number of clients. Each has its own connections.
     pub clients: u32,
-    /// Duration in seconds.
     pub seconds: u64,
     /// Operations per second that become due, of all clients together. `None`: a closed load.
     pub rate: Option<f64>,
@@ -38,7 +37,6 @@ pub(crate) const SLOT: Duration = Duration::from_millis(100);
 /// Maximum number of `SLOT` periods that are recorded: an hour.
 const SLOTS_MAX: usize = 36_000;
 
-/// An operation that has finished.
 pub(crate) struct FinishedOp {
     /// Index into the load's list of operation kinds.
     pub kind: usize,
@@ -195,8 +193,7 @@ impl Arrivals {
     }
 }
 
-/// Runs all workers until they have nothing left to do or the time is over. Returns one row for each kind of
-/// operation.
+/// Runs all workers until they finish or the time is over. Returns a row per kind of operation.
 pub(crate) async fn drive<W: Worker>(
     group: &str,
     kinds: &[&str],

@@ -8,9 +8,7 @@ use master_core::{Command, LogCommand, Metadata, Reply};
 use serde_json::json;
 use std::time::Instant;
 
-/// Number of files in each directory.
 const FILES_PER_DIRECTORY: u64 = 1000;
-/// Number of stores in the cluster.
 const STORES: u32 = 12;
 
 /// Resident memory of this process in bytes.

@@ -6,14 +6,12 @@ use serde_json::json;
 
 /// With less data than this, in bytes, the CPU time per GiB is not meaningful.
 const CPU_PER_GIB_BYTES_MIN: u64 = 100_000_000;
-/// The percentiles in the table.
 pub(crate) const QUANTILES: [(&str, f64); 4] =
     [("p50 us", 0.5), ("p99 us", 0.99), ("p99.9 us", 0.999), ("max us", 1.0)];
 
 /// A warning is printed if the host takes more than this share of the CPU time.
 pub(crate) const STEAL_WARNING_THRESHOLD: f64 = 0.02;
 
-/// The warning that the host took a part of the CPU time.
 pub(crate) fn steal_warning(share: f64) -> String {
     format!("the host of this machine took {:.0} % of the cores meanwhile", 100.0 * share)
 }

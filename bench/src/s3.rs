@@ -13,7 +13,6 @@ use endpoint::{Connection, Endpoint};
 use std::sync::Arc;
 use workers::{Access, Filler, Lister, Metadata, Objects, Transfers};
 
-/// Size of a small object.
 const SMALL_BYTES: usize = 4096;
 /// Number of small objects that each client reads in turn.
 const SMALL_OBJECTS_PER_CLIENT: u64 = 16;
@@ -167,8 +166,7 @@ impl Loads<'_> {
         };
         let puts =
             self.compare(&format!("put an object of {mib} MiB"), VERSUS_LIBRARY, Row::mbs, put).await?;
-        // Both sides read the same object, written through the gateway so that it has S3 checksums. One read
-        // warms the caches.
+        // Both sides read one object, which has the gateway's checksums. A first read warms the caches.
         once(Side::Measured, true).await?;
         once(Side::Base, false).await?;
         let get = async |side| once(side, false).await;
@@ -236,8 +234,7 @@ impl Loads<'_> {
         };
         let group = format!("create, look up and remove files, {} at a time", self.plan.clients);
         let with_quiet = self.compare(&group, VERSUS_IDLE, Row::ops, &metadata).await?;
-        // Continuous listings keep about one core busy. Any slowdown beyond that of a busy thread is due to
-        // the masters.
+        // Listings keep about one core busy. Any slowdown beyond that is due to the masters.
         let beside_work = async |side| {
             let _running = matches!(side, Side::Base).then(keep_a_thread_busy);
             metadata(side).await

@@ -33,7 +33,6 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// Time limit for a started cluster to become healthy.
 pub const HEALTHY_WITHIN: Duration = Duration::from_secs(60);
 /// Interval at which a start checks whether the masters have registered a chunkserver.
 const REGISTRATION_POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -43,12 +42,10 @@ const REGISTERED_WITHIN: Duration = Duration::from_secs(20);
 const ADDRESS_IN_USE_TIMEOUT: Duration = Duration::from_millis(300);
 /// Time limit for the end of a killed worker. It ends later only if its disk hangs.
 const KILLED_WITHIN: Duration = Duration::from_secs(1);
-/// How long to retry the cluster's lock. Status checks hold it more briefly, so a longer holder is running
-/// the cluster.
+/// Status checks hold the cluster's lock for less than this, so a longer holder is running the cluster.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(300);
 /// The lock file of the process that runs the cluster. It contains the pid.
 const LOCK: &str = "up.lock";
-/// Time limit for processes to stop before they are killed.
 const STOP_WITHIN: Duration = Duration::from_secs(15);
 
 /// Description of a new cluster.
@@ -60,7 +57,6 @@ pub struct Spec {
     /// Number of racks, over which the chunkservers are spread in turn. With 0, the address of this host is
     /// the rack of all.
     pub racks: u32,
-    /// Address on which all servers listen.
     pub bind: IpAddr,
     pub ports: Ports,
     /// Additional lines for the configuration of each chunkserver.
@@ -126,7 +122,6 @@ pub struct Process {
 pub struct Cluster {
     dir: PathBuf,
     binary: PathBuf,
-    /// The running servers.
     pub processes: Vec<Process>,
     /// The network, if each server has a host of its own.
     pub net: Option<Net>,
@@ -196,8 +191,7 @@ impl Cluster {
         Ok(self.names()?.into_iter().filter(|n| n.starts_with("cs")).collect())
     }
 
-    /// Starts a server. Call it from a thread that lives as long as the cluster, because the server ends with
-    /// its thread.
+    /// Starts a server. The server dies with the calling thread, so that must outlive the cluster.
     pub fn start(&mut self, name: &str) -> anyhow::Result<()> {
         let home = self.dir.join(name);
         let role = if name.starts_with("cs") { Role::Chunkserver } else { Role::Master };
@@ -244,8 +238,7 @@ impl Cluster {
         let is_new = is_new(&self.dir);
         for name in self.names()? {
             self.start(&name)?;
-            // Only a new cluster waits: on a restart, a chunkserver that has lost its data must not block the
-            // other servers.
+            // On a restart, a chunkserver that has lost its data must not block the other servers.
             while is_new && !self.may_start_next(&name, end)? {
                 tokio::time::sleep(REGISTRATION_POLL_INTERVAL).await;
             }
@@ -435,7 +428,6 @@ impl Cluster {
         Some(self.processes.remove(at).name)
     }
 
-    /// The configuration file of a server.
     pub fn config_of(&self, name: &str) -> PathBuf {
         self.dir.join(name).join("config.toml")
     }
@@ -466,8 +458,7 @@ impl Cluster {
         timeline::failure(format!("{name} is killed"));
         process.child.kill()?;
         process.child.wait()?;
-        // The kernel kills the worker when its parent ends. A worker that waits for a hung disk ends only
-        // after that.
+        // The kernel kills the worker with its parent, but a hung disk can delay the worker's exit.
         let began = Instant::now();
         let is_running = |pid| ProcessStatus::read(pid).is_ok_and(|status| status.is_alive());
         while worker.is_some_and(is_running) && began.elapsed() < KILLED_WITHIN {

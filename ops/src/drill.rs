@@ -256,8 +256,7 @@ impl Drill {
                     _ => 0,
                 }
             ),
-            // With three racks, each holds a replica of every chunk, so one new server could not even out the
-            // usage.
+            // Each of three racks would hold every chunk, so one new server could not even out usage.
             racks: if self.kind == DrillKind::Grow { 6 } else { 3 },
             ..Spec::small(3, 6)
         }
@@ -488,7 +487,6 @@ async fn kill_and_report(cluster: &mut Cluster, name: &str) -> anyhow::Result<()
     tokio::task::spawn_blocking(move || chunkserver::parent::report_exit(&config)).await?
 }
 
-/// The number in an environment variable.
 fn env_number(name: &str, default: impl FnOnce() -> u64) -> anyhow::Result<u64> {
     match std::env::var(name) {
         Ok(number) => number.parse().with_context(|| format!("{name} is a number")),
@@ -496,12 +494,10 @@ fn env_number(name: &str, default: impl FnOnce() -> u64) -> anyhow::Result<u64> 
     }
 }
 
-/// The name of the leading master.
 async fn leader(client: &Client) -> anyhow::Result<String> {
     Ok(format!("m{}", client.status().await?.leader.context("no master leads")?))
 }
 
-/// The store of a chunkserver.
 fn store_of(cluster: &Cluster, name: &str) -> anyhow::Result<StoreId> {
     cluster.store(name)?.with_context(|| format!("{name} is not registered"))
 }

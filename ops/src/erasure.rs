@@ -11,9 +11,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-/// Time limit for each wait.
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// Pause between two polls.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A small cluster for `4+2`. Each of its seven chunkservers is a rack, so the spare one can replace any other.

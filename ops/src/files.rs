@@ -12,8 +12,7 @@ const NEW: u32 = 0o666;
 /// Mode of files with a secret.
 const PRIVATE: u32 = 0o600;
 
-/// Replaces or creates a file. The mode stays the same. If the path is a symbolic link, its target is
-/// replaced.
+/// Replaces or creates a file, keeping its mode. Follows symbolic links.
 pub fn replace(path: &Path, text: &str) -> anyhow::Result<()> {
     let write = || {
         let place = path.canonicalize().unwrap_or_else(|_| path.to_owned());
@@ -53,8 +52,7 @@ fn sync_directory_of(path: &Path) -> std::io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// A file with a secret, created in two steps: `begin` checks the path, and `finish` publishes the content
-/// atomically.
+/// A new file with a secret: `begin` checks the path, and `finish` publishes the content atomically.
 pub struct NewPrivateFile {
     path: PathBuf,
     file: NamedTempFile,

@@ -82,7 +82,6 @@ pub struct Net {
 }
 
 impl Net {
-    /// Creates a host for each name.
     pub fn new(hosts: Vec<String>) -> anyhow::Result<Net> {
         let mut net = Net { hosts: vec![], bridges: vec![] };
         net.bridge(BRIDGE)?;
@@ -179,7 +178,6 @@ impl Net {
         filter(host, &format!("add table inet spoilt; {} {}", chain("input"), chain("output")))
     }
 
-    /// Ends the packet loss of `add_packet_loss`.
     pub fn remove_packet_loss(&self, host: &str) -> anyhow::Result<()> {
         filter(host, "delete table inet spoilt")
     }

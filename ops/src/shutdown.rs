@@ -8,7 +8,6 @@ use std::task::Poll;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Interval at which the parent process is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Waits until this process is asked to end, by Ctrl-C, by `kill`, or because its terminal closes. Signals

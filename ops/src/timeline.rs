@@ -43,7 +43,6 @@ pub struct Pause {
     pub kinds: BTreeSet<&'static str>,
 }
 
-/// The record of a drill.
 #[derive(Clone, Debug, Default)]
 pub struct Timeline {
     origin: Option<(Instant, SystemTime)>,
@@ -75,8 +74,7 @@ pub fn failure(text: impl Into<String>) {
     with_current(|timeline| timeline.mark_now(MarkKind::Failure, text.into()));
 }
 
-/// Records a step or a repair, but only while a failure is unrepaired. This leaves out the start of a new
-/// cluster.
+/// Records a step or a repair, but only after a failure, so that a cluster's first start is omitted.
 pub fn after_failure(kind: MarkKind, text: impl Into<String>) {
     with_current(|timeline| {
         if timeline.marks.last().is_some_and(|last| last.kind != MarkKind::Repair) {
@@ -157,8 +155,7 @@ impl Timeline {
         }
     }
 
-    /// Records a long wait as a pause, merged with the pauses that it overlaps. Waits must be added in the
-    /// order of `to`.
+    /// Records a long wait as a pause, merging overlaps. Waits must be added in the order of `to`.
     fn add_wait(&mut self, kind: &'static str, from: Duration, to: Duration) {
         if to - from >= PAUSE_MIN {
             let mut pause = Pause { from, to, kinds: [kind].into() };

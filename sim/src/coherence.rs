@@ -24,7 +24,6 @@ use std::fmt::Debug;
 use std::future::Future;
 use std::rc::Rc;
 
-/// Number of recent lines that the trace keeps.
 const TRACE_LINES_MAX: usize = 200;
 
 /// The parameters of a run, drawn from its seed.
@@ -105,8 +104,7 @@ impl World {
 
     // --- messages --------------------------------------------------------------------------------
 
-    /// Sends a request to the leader, and waits for the answer until `limit` has passed. Messages are lost, late, and
-    /// repeated.
+    /// Sends a request to the leader, with the timeout `limit`. Messages can be lost, late or duplicated.
     async fn send_request<T: 'static, F>(
         self: &Rc<Self>,
         limit: Span,

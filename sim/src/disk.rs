@@ -273,7 +273,6 @@ impl MemDisk {
         }
     }
 
-    /// Length of a file in bytes.
     pub fn len(&self, file: FileRef) -> u64 {
         self.files.get(&file).map_or(0, |f| f.visible.len)
     }

@@ -49,7 +49,6 @@ const RESEND: Duration = Duration::from_millis(100);
 const PEER_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Maximum time until a client gets an answer or an error.
 const REPLY_TIMEOUT: Duration = Duration::from_millis(4000);
-/// Maximum length of an input line in bytes.
 const LINE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// Error codes of Maelstrom's protocol.
@@ -234,8 +233,7 @@ impl<W: Write> JsonNode<W> {
         if let Some(known) = self.allocations.get(&(file.clone(), index)) {
             return known.clone();
         }
-        // Each chunk is a file of its own in the metadata, because clients of this protocol may request any
-        // index first.
+        // Each chunk gets its own file, because clients of this protocol may request any index first.
         self.next_write += 1;
         // The first request registers the client.
         let seq = if self.next_write == 2 { 1 } else { self.next_write };
@@ -287,8 +285,7 @@ impl<W: Write> JsonNode<W> {
             let text = "chunk_write needs chunk_handle, offset, data (1 byte to 1 MiB), primary and secondaries, all of them known nodes";
             return self.error(src, msg_id, MALFORMED, text);
         };
-        // Each sender is a client of its own, and `msg_id` is the number of its request. So a retry is
-        // recognised.
+        // The sender is the client id and `msg_id` the request number, so retries are recognised.
         let seq = msg_id.as_u64().unwrap_or(self.next_write) + 1;
         let request = RequestId { client: ClientId(hash(src.as_bytes()) as u128), seq };
         let lowest = seq.saturating_sub(CHUNK_CLIENT_WINDOW).max(1);

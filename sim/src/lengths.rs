@@ -150,8 +150,7 @@ async fn append(world: Rc<World>, pause_ms: u64) {
     }
 }
 
-/// Appends or overwrites a byte through the page cache, which the kernel invalidates whenever the file's
-/// mtime changes.
+/// Appends or overwrites a byte through the page cache, which each change of mtime invalidates.
 async fn write_buffered(world: Rc<World>, pause_ms: u64, offset: Option<u64>) {
     world.open(true).await;
     for byte in (1..=u8::MAX).cycle() {
@@ -188,8 +187,7 @@ pub fn run(seed: u64) -> Result<u64, Failure> {
         (0..tasks.random(0..3)).for_each(|_| tasks.spawn(0, follow(world.clone(), pause_ms())));
         (0..tasks.random(1..4)).for_each(|_| tasks.spawn(0, reopen(world.clone(), pause_ms())));
         (0..tasks.random(0..3)).for_each(|_| tasks.spawn(0, access_attributes(world.clone(), pause_ms())));
-        // At most one local writer: with several, a program could write a byte that another machine has also
-        // written.
+        // With several local writers, one could write a byte that another machine has also written.
         match tasks.random(0..5) {
             0 => tasks.spawn(0, map(world.clone(), pause_ms())),
             1 => tasks.spawn(0, append(world.clone(), pause_ms())),

@@ -31,7 +31,6 @@ use std::hash::BuildHasher;
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// The bounds of the search.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
     /// Number of clients. Each has one append in flight at a time.
@@ -69,7 +68,6 @@ pub struct SearchStats {
 pub struct Violation {
     /// The guarantee that is broken.
     pub what: String,
-    /// The steps of the path.
     pub path: Vec<String>,
 }
 
@@ -266,8 +264,7 @@ pub fn check(bounds: &Bounds) -> Result<SearchStats, Box<Violation>> {
     done.map_err(|what| Box::new(Violation { what, path }))
 }
 
-/// Depth-first search. The stack contains the states on the current path, each with the steps that are still
-/// to be tried.
+/// Depth-first search. The stack holds the states on the current path, each with its untried steps.
 fn explore(bounds: &Bounds, path: &mut Vec<String>) -> SearchStats {
     let mut seen = HashSet::new();
     let mut found = SearchStats::default();
@@ -316,8 +313,7 @@ impl State {
             ..State::default()
         };
         for n in 0..STORES {
-            // One large segment is enough. With several, there would be more states that differ only in their
-            // order.
+            // Several segments would only add states that differ in the order of segments.
             let extent_segment_bytes = 4 * 1024 * 1024;
             let small = small_store(1000 + n as u64, 0);
             let config = StoreConfig { scrub_period_s: 1 << 40, extent_segment_bytes, ..small };

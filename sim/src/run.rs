@@ -22,8 +22,7 @@ thread_local! {
     static PANIC_MESSAGE: RefCell<String> = const { RefCell::new(String::new()) };
 }
 
-/// Installs a panic hook that stores panics during runs instead of printing them, because there they are
-/// results.
+/// Installs a hook that captures panics during runs instead of printing them, since they are results.
 fn install_panic_hook() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {

@@ -100,8 +100,7 @@ pub fn register(n: usize, store: Option<StoreId>, incarnation: u64) -> Register 
     }
 }
 
-/// Recovers a store from a disk. Like a real server, it first makes durable what a killed process had
-/// written.
+/// Recovers a store from a disk. Like a real server, first syncs the writes of a killed process.
 pub fn open(config: StoreConfig, disk: &mut MemDisk) -> Result<Recovered, RecoverError> {
     disk.sync_all();
     let bytes = config.extent_segment_bytes;
@@ -122,21 +121,36 @@ pub(crate) fn create(path: String, chunk: bool) -> Mutation {
     }
 }
 
-/// An event in virtual time. `incarnation` identifies the store's process, and changes with each kill and
-/// restart.
+/// An event in virtual time. `incarnation` changes with each kill and restart of the store's process.
 enum Event {
     /// A fault, by its number in the plan.
-    Fault { number: usize },
-    /// A store gets an input.
-    Step { store: usize, incarnation: u64, input: Box<Input> },
+    Fault {
+        number: usize,
+    },
+    Step {
+        store: usize,
+        incarnation: u64,
+        input: Box<Input>,
+    },
     /// A disk carries out an operation.
-    Disk { store: usize, incarnation: u64, op: DiskOp },
+    Disk {
+        store: usize,
+        incarnation: u64,
+        op: DiskOp,
+    },
     /// The deadline of a store has come.
-    Wake { store: usize, incarnation: u64 },
+    Wake {
+        store: usize,
+        incarnation: u64,
+    },
     /// A killed store is started again.
-    Restart { store: usize },
+    Restart {
+        store: usize,
+    },
     /// A writer begins its next write, or repeats the last one.
-    Client { client: usize },
+    Client {
+        client: usize,
+    },
     /// A reader asks for acknowledged data.
     Read,
     /// A reader asks for a longer range.
@@ -144,13 +158,27 @@ enum Event {
     /// A reader asks where data is on a store's disk.
     Locate,
     /// A client that knows where data is on a store's disk reads it directly.
-    DirectRead { store: usize, incarnation: u64, location: Box<DataLocation> },
-    /// A store requests a lease.
-    Register { store: usize, incarnation: u64 },
+    DirectRead {
+        store: usize,
+        incarnation: u64,
+        location: Box<DataLocation>,
+    },
+    Register {
+        store: usize,
+        incarnation: u64,
+    },
     /// The next heartbeat of a store is due.
-    SendHeartbeat { store: usize, incarnation: u64, session: SessionId },
+    SendHeartbeat {
+        store: usize,
+        incarnation: u64,
+        session: SessionId,
+    },
     /// An extra heartbeat is due, so that erasure coding jobs and fences advance sooner.
-    EarlyHeartbeat { store: usize, incarnation: u64, session: SessionId },
+    EarlyHeartbeat {
+        store: usize,
+        incarnation: u64,
+        session: SessionId,
+    },
     /// A heartbeat arrives at the masters.
     Heartbeat {
         store: usize,
@@ -162,27 +190,59 @@ enum Event {
         fences: EnforcedFences,
     },
     /// The reply to a heartbeat arrives at the store.
-    HeartbeatAnswer { store: usize, incarnation: u64, answer: Box<HeartbeatAnswer> },
+    HeartbeatAnswer {
+        store: usize,
+        incarnation: u64,
+        answer: Box<HeartbeatAnswer>,
+    },
     /// The store learns that its lease has ended.
-    LeaseExpired { store: usize, incarnation: u64, session: SessionId },
+    LeaseExpired {
+        store: usize,
+        incarnation: u64,
+        session: SessionId,
+    },
     /// A request to the masters, sent under this lease.
-    MasterRequest { store: usize, incarnation: u64, session: SessionId, ask: MasterQuery, since: Time },
+    MasterRequest {
+        store: usize,
+        incarnation: u64,
+        session: SessionId,
+        ask: MasterQuery,
+        since: Time,
+    },
     /// A request reaches the masters after it has timed out at the store.
-    AbandonedRequest { store: usize, session: SessionId, ask: MasterQuery },
+    AbandonedRequest {
+        store: usize,
+        session: SessionId,
+        ask: MasterQuery,
+    },
     /// A client's clone request times out.
-    CloneTimeout { number: u64 },
+    CloneTimeout {
+        number: u64,
+    },
     /// A truncating client's request times out.
-    TruncationTimeout { number: usize },
+    TruncationTimeout {
+        number: usize,
+    },
     /// The leader runs its background tasks.
     LeaderTick,
     /// The store's disk has been hanging for so long that it goes out of service.
-    SelfFence { store: usize, incarnation: u64 },
+    SelfFence {
+        store: usize,
+        incarnation: u64,
+    },
     /// The drain of a server ends.
-    Undrain { store: usize },
+    Undrain {
+        store: usize,
+    },
     /// A store is declared lost.
-    DeclareLost { store: usize },
+    DeclareLost {
+        store: usize,
+    },
     /// The image replaces the store's disk.
-    SetBack { store: usize, image: Box<images::DiskImage> },
+    SetBack {
+        store: usize,
+        image: Box<images::DiskImage>,
+    },
     /// A new master recovers the cluster after the loss of all masters.
     Recover,
 }
@@ -264,7 +324,6 @@ struct PendingWrite {
     known_snapshot: u64,
 }
 
-/// An acknowledged write.
 #[derive(Clone, Debug)]
 pub struct AckedWrite {
     pub client: usize,
@@ -314,7 +373,6 @@ struct Writer {
     known_snapshot: u64,
 }
 
-/// The simulated cluster.
 pub struct World {
     plan: Plan,
     rng: StdRng,
@@ -344,8 +402,7 @@ pub struct World {
     /// The reply to the checker's current read.
     checker_reply: Option<Result<Vec<u8>, Code>>,
     pub stats: RunStats,
-    /// When the last message on each connection arrives (sender, receiver, class). Connections deliver in
-    /// order.
+    /// Latest arrival time on each connection (sender, receiver, class), to keep messages in order.
     last_arrival: BTreeMap<(usize, usize, bool), Time>,
     /// Writes with unknown outcome to chunks that were truncated away.
     unknown: Vec<(ChunkHandle, Range<usize>)>,
@@ -384,7 +441,6 @@ const CONFIG_REFRESH_CHANCE: f64 = 0.02;
 const READ_EVERY: Span = Span(3_000_000);
 
 impl World {
-    /// Creates the cluster of a plan.
     pub fn new(plan: Plan) -> World {
         let options = plan.options.clone();
         let mut world = World {
@@ -430,8 +486,7 @@ impl World {
             world.servers.push(Server { id: StoreId(n + 1), config, disk, drift_ppm, ..Server::default() });
             world.restart(n as usize);
         }
-        // Draw a random number only with exactly these options, or saved plans would no longer reproduce
-        // their runs.
+        // Saved plans reproduce their runs only if exactly these options draw a random number here.
         let is_drawn = options.losses_unsaid || options.damages > 0 || options.uploads > 0;
         let salt = if is_drawn { world.rng.random() } else { 0 };
         let command = Command::Rules { number: world.plan.rules.unwrap_or(master_core::RULES) };
@@ -629,8 +684,7 @@ impl World {
         }
     }
 
-    /// Kills a store permanently. Unless `losses_unsaid` is set, the store is declared lost `after` this
-    /// long.
+    /// Kills a store permanently, and declares it lost `after` this long, unless `losses_unsaid`.
     fn lose(&mut self, store: usize, told: bool, after: Span) {
         self.kill(store, false, told);
         self.servers[store].lost = true;
@@ -933,7 +987,6 @@ impl World {
             && self.masters.state.repair(handle).is_none()
     }
 
-    /// Handles the next event.
     fn next(&mut self) {
         let ((at, _), event) =
             self.queue.pop_first().expect("the masters' background tasks always add events");
@@ -991,8 +1044,7 @@ impl World {
             Event::Register { store, .. } => self.register(store),
             Event::SendHeartbeat { store, session, .. } => self.send_heartbeat(store, session),
             Event::Heartbeat { store, incarnation, session, sent, confirmed, snapshot, fences } => {
-                // If the process has died in the meantime, its lease is over, and the heartbeat has no
-                // effect.
+                // Ignore the heartbeat of a process that has died, since its lease is over.
                 if self.servers[store].incarnation == incarnation {
                     self.on_heartbeat(store, session, sent, confirmed, snapshot, fences);
                 }

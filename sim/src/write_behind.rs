@@ -25,7 +25,6 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
-/// Number of recent lines that the trace keeps.
 const TRACE_LINES_MAX: usize = 80;
 /// A client sends a request again after this time.
 const ATTEMPT_TIMEOUT: Span = Span::from_ms(1200);

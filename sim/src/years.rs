@@ -17,7 +17,6 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
-/// Number of events in a run.
 const EVENTS: usize = 14;
 /// A run has no more chunks than this at a time, so only small clusters become full.
 const CHUNKS_MAX: usize = 250;
@@ -81,8 +80,7 @@ struct Lifetime {
 
 impl Lifetime {
     fn run(&mut self) {
-        // Some clusters start at the last state machine version without the planner, and are upgraded
-        // halfway.
+        // Some clusters start at the last version without the planner, and are upgraded halfway.
         let upgrade_at = if self.rng.random_bool(0.2) { EVENTS / 2 } else { 0 };
         self.cluster.apply(Command::Rules { number: Feature::Planner.version() - 1 });
         self.bootstrap();

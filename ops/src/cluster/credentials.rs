@@ -31,7 +31,6 @@ pub(super) fn make(dir: &Path, spec: &Spec, client: &ClientFile) -> anyhow::Resu
     Ok(administrator)
 }
 
-/// The data directory of a server.
 pub(super) fn data(dir: &Path, server: &str) -> PathBuf {
     dir.join(server).join("data")
 }

@@ -92,8 +92,7 @@ impl Joining {
         }
     }
 
-    /// Creates the directories of the servers, and finally `cluster.toml`, which marks the join as complete.
-    /// Idempotent.
+    /// Creates the servers' directories, and last `cluster.toml`, which completes the join. Idempotent.
     pub fn finish(self, spec: &Spec, admitted: &Admitted, binary: &Path) -> anyhow::Result<()> {
         let mut masters = admitted.client.masters.clone();
         if let Some((id, credential)) = &admitted.master {
@@ -161,8 +160,7 @@ pub(super) fn remove_leftovers(dir: &Path) {
     }
 }
 
-/// Removes the `JOINING` directory. Its marker file `CLUSTER` goes last, so that the removal can resume after
-/// a crash.
+/// Removes `JOINING`. The marker file `CLUSTER` goes last, so that the removal can resume after a crash.
 fn remove_joining(dir: &Path, joining: &Path) -> std::io::Result<()> {
     if is_begun(dir) {
         for entry in std::fs::read_dir(joining)? {

@@ -17,8 +17,7 @@ const MASTER_PORT: u16 = 4600;
 pub const CLIENT_FILE: &str = "cluster.toml";
 /// The name of `CLIENT_FILE` while the cluster is being created.
 pub(super) const UNFINISHED_CLIENT_FILE: &str = "cluster.toml.tmp";
-/// Exists until the new cluster has got its first settings: the owner of the root directory, and the number
-/// of replicas.
+/// Exists until the new cluster's root directory has its owner and its number of replicas.
 pub(super) const SETUP_PENDING_FILE: &str = "cluster.new";
 
 /// Refuses a `Spec` if a server would refuse the resulting configuration.
@@ -70,7 +69,6 @@ pub(super) fn make(dir: &Path, spec: &Spec, binary: &Path, net: Option<&Net>) ->
     Ok(())
 }
 
-/// The file of a client without a certificate.
 pub(super) fn without_certificate(cluster: String, masters: Vec<String>) -> ClientFile {
     ClientFile { cluster, masters, authority: vec![], certificate: None, key: None, path: None }
 }
@@ -120,8 +118,7 @@ pub fn init_master(binary: &Path, home: &Path) -> anyhow::Result<()> {
     }
 }
 
-/// Replaces the masters in the configuration of a chunkserver. A list that a user has written in several lines
-/// stays.
+/// Replaces the masters in a chunkserver's configuration, unless the user has made the list multi-line.
 pub(super) fn set_masters(config: &Path, masters: &[String]) -> anyhow::Result<()> {
     let text = std::fs::read_to_string(config).with_context(|| format!("read {}", config.display()))?;
     let is_list = |line: &&str| line.starts_with("masters = [") && line.ends_with(']');
@@ -133,7 +130,6 @@ pub(super) fn set_masters(config: &Path, masters: &[String]) -> anyhow::Result<(
     }
 }
 
-/// The line of a chunkserver's configuration with the masters.
 fn masters_line(masters: &[String]) -> String {
     let masters: Vec<String> = masters.iter().map(|addr| format!("\"{addr}\"")).collect();
     format!("masters = [{}]", masters.join(", "))

@@ -25,8 +25,7 @@ const CAPACITIES: [u64; 4] = [256 * MIB, 288 * MIB, 320 * MIB, 768 * MIB];
 const LENGTHS: std::ops::Range<usize> = 100_000..900_000;
 /// Time limit for each phase.
 const TIMEOUT: Duration = Duration::from_secs(180);
-/// The cluster is stable if no chunk moves for this long, which is longer than the planner remembers its
-/// moves.
+/// The cluster is stable if no chunk moves for this long. The planner forgets its moves sooner.
 const QUIET_PERIOD: Duration = Duration::from_secs(8);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 

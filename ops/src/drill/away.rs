@@ -29,8 +29,7 @@ fn path(n: u64) -> Vec<u8> {
     format!("/away-{n}").into_bytes()
 }
 
-/// Number of bytes that the chunkserver has copied as a joining replica, according to its log from position
-/// `since` on.
+/// Bytes that the chunkserver has copied as a joining replica, according to its log after `since`.
 fn copied(cluster: &Cluster, since: usize) -> anyhow::Result<u64> {
     let log = std::fs::read_to_string(cluster.dir().join(VICTIM).join("log.txt"))?;
     let lines = log[since..].lines().filter(|l| l.contains("copied data for new replicas"));
@@ -38,8 +37,7 @@ fn copied(cluster: &Cluster, since: usize) -> anyhow::Result<u64> {
     Ok(bytes.sum())
 }
 
-/// Runs all repeats on one cluster. It has only three servers, so that no other one can replace the missing
-/// one.
+/// Runs all repeats on one cluster of only three servers, so that none can replace the missing server.
 pub(super) async fn run(setup: Setup<'_>, outcome: &mut Outcome) -> anyhow::Result<()> {
     let (mut cluster, _) = setup.start(setup.home, &Spec::small(3, 3)).await?;
     for round in 0..setup.repeats as u64 {

@@ -25,8 +25,7 @@ const WAVES: u64 = 8;
 const APPENDERS: u64 = 4;
 /// Time until a client is killed, in milliseconds.
 const LIFETIME_MS: std::ops::Range<u64> = 100..1500;
-/// Number of records that a client tries to append, which is more than it has time for, and their size in
-/// bytes.
+/// Number of records that a client tries to append, more than it has time for.
 const RECORDS: u64 = 20_000;
 const RECORD_BYTES: usize = 200;
 /// Number of blocks in each file.
@@ -125,8 +124,7 @@ impl Clients<'_> {
         };
         let first = self.started + 1;
         for me in first..first + APPENDERS {
-            // Each client needs its own input file, since it may still be reading when the next client's
-            // input is written.
+            // One input file per client: a client may still be reading when the next file is written.
             let (input, output) = (self.home.join(format!("in-{me}")), self.output_path(me));
             std::fs::write(&input, (0..RECORDS).map(|n| record(me, n)).collect::<String>())?;
             let (from, to) = (File::open(&input)?.into(), File::create(&output)?.into());
@@ -164,7 +162,6 @@ impl Clients<'_> {
         check_content(client, OLD, &[0, 2]).await
     }
 
-    /// The file with the output of a client.
     fn output_path(&self, client: u64) -> PathBuf {
         self.home.join(format!("out-{client}"))
     }

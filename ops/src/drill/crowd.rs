@@ -28,7 +28,6 @@ const OPEN_FILES: u64 = 10_000;
 /// Size of a small file, of a record, and of a write to an open file, in bytes.
 const SMALL_BYTES: usize = 256;
 const RECORD_BYTES: usize = 4096;
-/// Number of files in each directory.
 const FILES_PER_DIRECTORY: u64 = 1000;
 /// Memory limits for a mount and for a chunkserver, in bytes. Small writes stay in a chunkserver's memory
 /// until they are written back, and a chunk takes 0.5 to 1 KB.

@@ -9,8 +9,7 @@ use std::process::Command;
 use std::str::FromStr;
 use std::time::{Duration, Instant};
 
-/// Time limit until the kernel has closed all files of killed processes, and clients have closed files of
-/// their stores.
+/// Time limit for killed processes and direct readers to release their files on the disk.
 const RELEASED_WITHIN: Duration = Duration::from_secs(15);
 /// Time limit until the kernel has detached an unmounted image from its loop device.
 const DETACHED_WITHIN: Duration = Duration::from_secs(2);
@@ -61,8 +60,7 @@ pub struct LoopDisk {
     file_system: FileSystem,
 }
 
-/// A frozen disk. It is thawed when this is dropped, so that an interrupted drill leaves no processes that
-/// cannot be killed.
+/// Thaws the disk when dropped, so that an interrupted drill leaves no unkillable processes.
 pub struct Frozen<'a>(&'a LoopDisk);
 
 impl Drop for Frozen<'_> {

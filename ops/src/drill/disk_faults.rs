@@ -12,9 +12,7 @@ use anyhow::{Context, ensure};
 use client::Client;
 use std::time::{Duration, Instant};
 
-/// Size of a chunkserver's disk in bytes.
 pub(super) const DISK_BYTES: u64 = 8 << 30;
-/// Size of a master's disk in bytes.
 pub(super) const MASTER_DISK_BYTES: u64 = 1 << 30;
 /// The chunkserver whose disk fails.
 pub(super) const VICTIM: &str = "cs1";

@@ -19,12 +19,10 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// Size of the file system in bytes.
 const DISK_BYTES: u64 = 2000 << 20;
 /// Space that another program uses at first, in bytes. Each of the three stores accepts new chunks as long as
 /// its share of the free space is enough for two.
 const FOREIGN_FILE_BYTES: u64 = 3 * 4 * CHUNK_BYTES_MAX;
-/// Number of writes to each file.
 const BLOCKS: u64 = 8;
 /// The disk must be full before this many files were written.
 const FILES_MAX: u64 = 200;
@@ -32,7 +30,6 @@ const FILES_MAX: u64 = 200;
 const NAMES_MAX: u64 = 20_000;
 /// Time limit for a refusal, and for writes to work again after space was freed.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// Pause between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 fn path(n: u64) -> Vec<u8> {
@@ -122,8 +119,7 @@ async fn run_round(home: &Path, setup: Setup<'_>, outcome: &mut Outcome) -> anyh
     for n in 0..deleted {
         client.unlink(&path(n), false).await?;
     }
-    // The files are in the trash. The masters delete them early, and writers wait for that instead of being
-    // refused.
+    // The masters purge these files from the trash early, and writers wait for that instead of failing.
     let began = Instant::now();
     for _ in 0..deleted / 2 {
         put(&client, acked).await.context("what was deleted is in the way")?;

@@ -49,7 +49,6 @@ pub const ERRORS: &str = "operations with an error";
 pub struct LoadPlan {
     /// The directory for the load's files.
     pub dir: Vec<u8>,
-    /// The number of this repeat.
     pub round: u32,
     /// Size and rate of the large files.
     pub puts: Puts,
@@ -111,9 +110,7 @@ pub struct Report {
     pub during_fault: BTreeMap<&'static str, f64>,
     /// Operations before and after the fault, by kind.
     pub op_stats: BTreeMap<&'static str, [OpStats; 2]>,
-    /// Everything that was acknowledged.
     pub acked: Vec<AckedOp>,
-    /// The history of the registers.
     pub registers: Registers,
     /// The number of operations that have failed, and the first error.
     pub errors: Option<(u64, String)>,
@@ -178,7 +175,6 @@ impl LoadState {
     }
 }
 
-/// A running load.
 pub struct Load {
     state: Arc<LoadState>,
     tasks: Vec<JoinHandle<anyhow::Result<()>>>,
@@ -306,7 +302,6 @@ impl Load {
         }
     }
 
-    /// Stops the load and returns its result.
     pub async fn stop(self) -> anyhow::Result<Report> {
         self.state.stop.store(true, Ordering::Relaxed);
         for task in self.tasks {
@@ -446,8 +441,7 @@ async fn registers(client: Client, state: Arc<LoadState>, me: u64) -> anyhow::Re
     Ok(())
 }
 
-/// Checks that everything that was acknowledged exists once and is unchanged. Returns the number of
-/// operations.
+/// Checks that all acknowledged data exists once and is unchanged. Returns the number of operations.
 pub async fn verify(client: &Client, plan: &LoadPlan, acked: &[AckedOp]) -> anyhow::Result<u64> {
     let (log, put_blocks) = (client.open(&plan.path("log")).await?, plan.puts.blocks);
     ensure!(

@@ -18,7 +18,6 @@ const FILES: u64 = 1_000_000;
 /// Number of files in each directory, and size of a file in bytes.
 const FILES_PER_DIRECTORY: u64 = 10_000;
 const FILE_BYTES: usize = 256;
-/// Number of clients that create the files.
 const CREATING_CLIENTS: u64 = 64;
 /// Time between two faults, and after the last one.
 const SETTLE: Duration = Duration::from_secs(5);
@@ -117,8 +116,7 @@ fn memory_of(cluster: &Cluster) -> anyhow::Result<Vec<(String, u64)>> {
     servers(cluster)?.into_iter().map(|(name, pid)| Ok((name, resident_bytes(pid)?))).collect()
 }
 
-/// Creates files without a fault, during the restart of a chunkserver, and after the leading master was
-/// killed.
+/// Creates files without a fault, during a chunkserver's restart, and after the leader is killed.
 async fn run_round(cluster: &mut Cluster, round: u32, outcome: &mut Outcome) -> anyhow::Result<()> {
     let client = cluster.wait_until_healthy().await?;
     for dir in ["calm", "server", "leader"] {

@@ -54,7 +54,6 @@ const FAULTS: [(&str, [&str; 3]); 2] = [
 /// How long programs run before and after a fault.
 const SETTLE: Duration = Duration::from_secs(2);
 const AFTER: Duration = Duration::from_secs(4);
-/// Time limit for mounting.
 const MOUNTED_WITHIN: Duration = Duration::from_secs(10);
 
 const BEFORE_FAULT: u8 = 0;

@@ -15,13 +15,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 
-/// Number of clients.
 const APPENDERS: u64 = 16;
 /// Number of records in each repeat, of all clients together.
 const RECORDS: u64 = 100_000;
-/// Size of a record in bytes.
 const RECORD_BYTES: usize = 64;
-/// Time between two faults.
 const FAULT_INTERVAL: Duration = Duration::from_secs(3);
 const LOG: &[u8] = b"/storm";
 

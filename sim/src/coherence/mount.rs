@@ -1,5 +1,4 @@
-//! A simulated mount process around the real name cache. It serves the kernel's requests and invalidates the
-//! kernel's entries.
+//! A simulated mount around the real name cache: serves the kernel and invalidates its entries.
 
 use super::World;
 use super::kernel::Kernel;
@@ -325,7 +324,6 @@ impl Mount {
     }
 }
 
-/// The inode in an answer.
 pub fn inode_of(reply: &MasterReply) -> Option<FileId> {
     match reply {
         MasterReply::Attr(attr) | MasterReply::AttrAndChunk { attr, .. } => Some(attr.file),

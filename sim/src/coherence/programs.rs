@@ -242,8 +242,7 @@ impl Program {
                     match names.get_mut(place).filter(|known| known.id == id) {
                         Some(known) if is_same => known.until = until,
                         Some(_) => _ = names.remove(place),
-                        // The entry was invalidated meanwhile. This call uses the reply, and later calls
-                        // repeat the lookup.
+                        // Invalidated meanwhile: only this call may use the reply.
                         None => {}
                     }
                     if is_same {

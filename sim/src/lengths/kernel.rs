@@ -18,8 +18,7 @@ struct Page {
 
 pub struct Kernel {
     length: Cell<u64>,
-    /// Counts updates and invalidations of the attributes. A reply is ignored if the count has changed since
-    /// its request.
+    /// Version of the cached attributes. A reply is ignored if the version has changed since its request.
     events: Cell<u64>,
     has_attributes: Cell<bool>,
     /// The lock of the inode, which writes and changes of attributes hold.

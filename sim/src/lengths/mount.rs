@@ -1,5 +1,4 @@
-//! A model of the mount's process around `FileView`: requests to the servers, and replies and notifications
-//! to the kernel.
+//! A model of the mount's process around `FileView`, between the servers and the kernel.
 
 use super::kernel::PAGE;
 use super::{APPENDED, World};
@@ -154,8 +153,7 @@ impl World {
         read().await
     }
 
-    /// `has_page_locked` models an invalidation that times out, because it waits for the page that this write
-    /// has locked.
+    /// `has_page_locked` models an invalidation that times out on the page that this write has locked.
     pub async fn on_buffered_write(&self, offset: u64, byte: u8, has_page_locked: bool) {
         let end = offset + 1;
         self.view().begin_write(end, WritePath::Buffered);

@@ -16,7 +16,6 @@ pub(super) const CHECKER: u64 = u64::MAX;
 /// Request ids of the checker: a read, and a `Stat` that only makes the store activate the chunk.
 const READ: u64 = 1;
 const POKE: u64 = 0;
-/// Time after which a refused read is repeated.
 const RETRY_INTERVAL: Span = Span::from_ms(5);
 /// Maximum time for a read when the cluster is at rest.
 const READ_LIMIT: Span = Span::from_ms(20_000);

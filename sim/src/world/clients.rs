@@ -96,8 +96,7 @@ impl World {
             }
             self.writers[c].config = self.report_silent_primary(handle);
         }
-        // An unresponsive store is not removed from a coded chunk, so the chain would stay broken. Push to
-        // the primary only.
+        // A coded chunk keeps an unresponsive store, so the chain would stay broken. Bypass it.
         let writer = &mut self.writers[c];
         if let Some(pending) =
             writer.pending.as_mut().filter(|pending| !pending.pushed && writer.config.code().is_some())
@@ -277,7 +276,6 @@ impl World {
         }
     }
 
-    /// The end of everything that was acknowledged in a chunk before `then`.
     fn end_of_acked(&self, handle: ChunkHandle, then: Time) -> usize {
         let before = self.acked.iter().filter(|a| a.handle == handle && a.acked_at < then);
         before.map(|a| a.end() as usize).max().unwrap_or(0)

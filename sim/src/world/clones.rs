@@ -1,5 +1,4 @@
-//! Simulates clones: at any moment, a client requests a fork of a chunk for another file, and may lose the
-//! reply.
+//! Simulates clones: at any moment, a client forks a chunk for another file, and may lose the reply.
 
 use super::{Event, World, Writer, create};
 use bytes::Bytes;
@@ -21,8 +20,7 @@ pub(super) struct ChunkClone {
     to: ChunkConfig,
     /// Earliest time whose data the clone may have: when the clone, or its source snapshot, was requested.
     since: Time,
-    /// Latest time whose data the clone may have: when the masters added it to its file, or finished its
-    /// source snapshot.
+    /// Latest time whose data the clone may have: when the clone, or its source snapshot, was finished.
     until: Option<Time>,
     /// Whether the clone was added to its file.
     done: bool,
@@ -32,9 +30,7 @@ pub(super) struct ChunkClone {
 
 /// Connections from this number on belong to clones.
 pub(super) const FIRST_CLONE_CONN: u64 = 1 << 50;
-/// Probability that a request for a fork is sent twice.
 const DUPLICATE_CHANCE: f64 = 0.8;
-/// Probability that an answer is lost.
 const REPLY_LOSS_CHANCE: f64 = 0.4;
 /// Probability that a clone is made from a snapshot, in scenarios with truncations and snapshots.
 const FROM_SNAPSHOT_CHANCE: f64 = 0.4;
@@ -44,8 +40,7 @@ const TIMEOUT_MS: Range<u64> = 20..4000;
 const FINAL_WRITE_BYTES: usize = 9000;
 
 impl World {
-    /// Creates a file with a clone of this chunk, or of its state in a snapshot. Does nothing if the masters
-    /// have no leader.
+    /// Clones a chunk, or its state in a snapshot, into a new file. Does nothing without a leader.
     pub(super) fn begin_clone(&mut self, chunk: usize) {
         let source = self.handles[chunk % self.handles.len()];
         let snapshot = self.snapshot_to_clone();
@@ -88,7 +83,6 @@ impl World {
         self.schedule(self.now + patience, Event::CloneTimeout { number });
     }
 
-    /// Handles the primary's answer.
     pub(super) fn on_fork_reply(&mut self, number: u64, msg: ClientChunkReply) {
         self.trace.push(format!("{} clone {number}: {msg:?}", self.now.0));
         if self.rng.random_bool(REPLY_LOSS_CHANCE) || !self.has_leader() {

@@ -1,5 +1,4 @@
-//! Simulates silent corruption on disks. Readers must never get corrupt data, and the replica must be
-//! replaced.
+//! Simulates silent corruption on disks. No reader may get corrupt data, and the replica must be replaced.
 
 use super::{Server, World};
 use bytes::Bytes;
@@ -10,8 +9,7 @@ use common::{ChunkHandle, Span, StoreId, Time};
 use rand::RngExt;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A store repeats its report of a corrupt copy every 500 ms. If it has not done so for this time, the copy
-/// was replaced.
+/// Stores report a corrupt copy every 500 ms. After this long without a report, the copy was replaced.
 const REPORTED_WITHIN: Span = Span::from_ms(5000);
 
 /// When stores last reported their copies of a chunk as corrupt, as the leading master remembers it.
@@ -37,8 +35,7 @@ pub(super) struct DamagedBlock {
     segment: u32,
     offset: u64,
     bytes: Bytes,
-    /// How often the store has reported this copy as corrupt. It has noted that on disk before the second
-    /// report.
+    /// How often the store has reported this copy. The corruption mark is durable by the second report.
     reports: u32,
 }
 
@@ -47,8 +44,7 @@ impl World {
         self.plan.options.damages > 0
     }
 
-    /// Flips a bit of a chunk's data, possibly in an old copy. Each chunk is only ever corrupted on one
-    /// store.
+    /// Flips a bit of a chunk's data, possibly in an old copy, but always on the same store.
     pub(super) fn damage(&mut self, chunk: usize) {
         let (handle, store) = (self.handles[chunk], chunk % self.servers.len());
         let blocks = self.servers[store].node.as_ref().map(|node| node.blocks_of(handle)).unwrap_or_default();

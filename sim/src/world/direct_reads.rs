@@ -86,8 +86,7 @@ impl World {
     }
 
     pub(super) fn read_directly(&mut self, store: usize, incarnation: u64, location: DataLocation) {
-        // When the process ends, so does the connection, and the client notices. A paused process keeps its
-        // connection.
+        // The client notices a dead process by its closed connection, but not a paused process.
         let now = self.local_time(store);
         let server = &self.servers[store];
         // The outcome of writes to a chunk that is about to be deleted is unknown.

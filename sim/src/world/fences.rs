@@ -33,8 +33,7 @@ impl World {
         self.mutate(Mutation::Unclaim { holder, of, keep: [range].into_iter().collect(), recalled: false });
     }
 
-    /// Fences a writer: only its current worker if that has `crashed`, otherwise by evicting it from its
-    /// locks.
+    /// Fences only a writer's current worker if that has `crashed`. Otherwise evicts it from its locks.
     pub(super) fn fence(&mut self, writer: usize, crashed: bool) {
         let ids = WriterIds::of(self.writers[writer].id);
         let fence = if crashed {
@@ -82,8 +81,7 @@ impl World {
         }
     }
 
-    /// Checks invariant I13: unless a primary has failed, no write of a lock holder commits after its locks
-    /// are released.
+    /// Checks I13: unless a primary has failed, no write commits after its writer's locks are released.
     fn check_nothing_uncommitted(&self, holder: ClientId) {
         let state = &self.masters.state;
         let is_first_epoch = |handle| state.config(handle).is_ok_and(|config| config.epoch.number() == 1);
@@ -104,8 +102,7 @@ impl World {
         }
     }
 
-    /// Checks invariant I13: no fenced write is ordered after a write that began after the fence was
-    /// confirmed.
+    /// Checks I13: no fenced write is ordered after a write that began after the fence was confirmed.
     pub(super) fn check_fences(&self) {
         for &(fence, confirmed) in &self.fencing.confirmed {
             let later = || self.acked.iter().filter(|write| write.begun_at > confirmed);

@@ -102,8 +102,7 @@ impl World {
         });
     }
 
-    /// A store reports its position. This draws no random number and adds no event, so that saved plans repeat their
-    /// runs.
+    /// Reports a store's log position. Adds no event or random draw, so that saved plans still reproduce.
     pub(super) fn report_position(&mut self, n: usize, session: SessionId) {
         // No reports in runs with corruption: a damaged last log batch would get the store refused, although
         // it may have a chunk's last good copy.

@@ -61,8 +61,7 @@ impl World {
         if renewed.session == self.servers[n].session {
             self.servers[n].fences = renewed.fences;
         }
-        // Only jobs and fences need early heartbeats. In other runs, early heartbeats would just make races
-        // rarer.
+        // Only jobs and fences need early heartbeats, which otherwise just make races rarer.
         if let Some(after) =
             renewed.next_heartbeat.filter(|_| self.uses_erasure_coding() || self.plan.options.fences > 0)
             && self.servers[n].early_heartbeat <= self.now

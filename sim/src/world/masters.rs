@@ -21,9 +21,7 @@ use rand::RngExt;
 /// Time after which a request to the masters is given up, and pause before it is repeated.
 const REQUEST_TIMEOUT: Span = Span::from_ms(5000);
 const RETRY_INTERVAL: Span = Span::from_ms(50);
-/// Probability that an answer is lost.
 const REPLY_LOSS_CHANCE: f64 = 0.02;
-/// Probability that an answer is late.
 const LATE_REPLY_CHANCE: f64 = 0.02;
 /// Probabilities that a chunk is moved at random, and that a copy or move is aborted at random.
 const MOVE_CHANCE: f64 = 0.002;
@@ -161,7 +159,6 @@ impl World {
         self.schedule_soon(Event::SendHeartbeat { store: n, incarnation, session });
     }
 
-    /// Handles a heartbeat at the leader.
     pub(super) fn on_heartbeat(
         &mut self,
         n: usize,

@@ -26,7 +26,6 @@ const CODED_SPAN_MS: u64 = 1500;
 #[serde(deny_unknown_fields)]
 pub struct Options {
     pub stores: u32,
-    /// Replicas of each chunk.
     pub replicas: u8,
     /// Number of chunks. The writers are spread over them in turn.
     pub chunks: u32,
@@ -102,8 +101,7 @@ pub struct Options {
     /// How many times the usual delay of a message is doubled.
     #[serde(default)]
     pub slow_links: u32,
-    /// Whether each seed draws its own options, with these values as upper bounds. Plans contain the drawn
-    /// values.
+    /// Whether each seed draws its own options, with these as upper bounds. Plans hold the drawn values.
     #[serde(skip)]
     pub varied: bool,
     /// Whether the writers append with every third seed, whatever `append` says.
@@ -121,8 +119,7 @@ pub struct Options {
     /// Number of stores that are set back to an earlier image of their disk. Stores that the masters then refuse count as lost.
     #[serde(default)]
     pub set_backs: u32,
-    /// Whether stores omit reporting their log positions, so that the masters cannot detect a rolled-back
-    /// disk.
+    /// Whether stores report no log positions, so that the masters cannot detect a rolled-back disk.
     #[serde(default)]
     pub positions_unreported: bool,
     /// Whether stores compare their copies with the masters' list.
@@ -146,7 +143,6 @@ pub struct Options {
     pub second_disks: u32,
 }
 
-/// A fault with its time.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Fault {
     /// Microseconds after the beginning.
@@ -280,8 +276,7 @@ impl Options {
     /// Draws the options of one run, with the values in `self` as upper bounds.
     fn draw(mut self, seed: u64) -> Options {
         let mut rng = StdRng::seed_from_u64(seed ^ 0x000d_1ce5);
-        // One run in five is harsh. The others are cheap, since their upper bounds are halved up to four
-        // times.
+        // One run in five is harsh. The rest are cheap, with upper bounds halved up to four times.
         let halved = rng.random_range(0..5);
         self.varied = false;
         self.replicas = rng.random_range(1..=self.replicas + 2).min(self.replicas);
@@ -326,8 +321,7 @@ impl Options {
         // Enough stores must survive for all replicas. A chunk that loses all its replicas stays stuck unless
         // their stores are declared lost.
         self.losses = self.losses.min(self.stores - self.replicas as u32);
-        // A busy link is slow anyway. If it were slower still, the masters would give up each copy before its
-        // end.
+        // On a link that is both busy and slow, the masters would abort every copy.
         self.busy &= self.slow_links == 0;
         self.losses_unsaid &= self.losses < MIN_REPLICAS.min(self.replicas as usize) as u32;
         // A rolled-back store that the masters refuse counts as lost, so the limits on losses apply.
@@ -362,8 +356,7 @@ impl Plan {
         if std::mem::take(&mut options.varied_writes) {
             options.append = seed.is_multiple_of(3);
         }
-        // The faults have a random generator of their own, so that removing one from the plan does not change
-        // the others.
+        // Faults have their own generator, so that removing one from the plan does not change the rest.
         let mut rng = StdRng::seed_from_u64(seed ^ 0x5eed_fa17);
         let mut faults = vec![];
         let (stores, chunks) = (options.stores as usize, options.chunks as usize);

@@ -12,12 +12,10 @@ use std::ops::Range;
 /// Connections from this number on belong to range readers.
 pub(super) const FIRST_RANGE_READ_CONN: u64 = 1 << 54;
 const READ_EVERY: Span = Span::from_ms(12);
-/// Maximum length of a read in bytes.
 const LENGTH_MAX: u64 = 12_000;
 /// A read begins in one of this many latest acknowledged writes of its chunk.
 const RECENT_WRITES: usize = 6;
 
-/// A read in progress.
 pub(super) struct RangeRead {
     handle: ChunkHandle,
     store: StoreId,

@@ -41,7 +41,6 @@ const LIMITS: ConversionLimits = ConversionLimits {
 };
 
 impl World {
-    /// Whether chunks may be coded in this run.
     pub(super) fn uses_erasure_coding(&self) -> bool {
         self.plan.options.policies > 0
     }
@@ -202,8 +201,7 @@ impl World {
         Some(read.collect::<Vec<_>>().concat())
     }
 
-    /// Whether an undetected rollback may have resurrected deleted strips or replicas, which the masters do
-    /// not delete again.
+    /// Whether an undetected rollback may have restored deleted copies, which nobody deletes again.
     pub(super) fn may_keep_strips(&self) -> bool {
         self.uses_erasure_coding() && self.plan.options.positions_unreported
     }

@@ -16,8 +16,7 @@ use rand::RngExt;
 pub(super) const FIRST_TRUNCATE_CONN: u64 = 1 << 52;
 /// Time after which a truncating client retries an unanswered request.
 const RETRY_TIMEOUT: Span = Span::from_ms(60);
-/// After this time, a primary that cannot be reached has learned of the truncation from the masters, or has
-/// lost its lease.
+/// After this time, an unreachable primary has learned of the truncation from the masters or lost its lease.
 const PRIMARY_INFORMED_WITHIN: Span = Span::from_ms(CUT_KNOWN_MS);
 /// Probability that a truncation leaves nothing of the chunk.
 const TO_ZERO_CHANCE: f64 = 0.2;
@@ -162,7 +161,6 @@ impl World {
         self.send_to_primary(number);
     }
 
-    /// Handles the primary's answer.
     pub(super) fn on_truncator_reply(&mut self, number: usize, request: u64, msg: ClientChunkReply) {
         let Truncation { handle, applied, is_finished, .. } = self.truncations[number];
         if is_finished || request != applied.is_some() as u64 {
@@ -240,8 +238,7 @@ impl World {
         self.truncations.iter().any(|t| t.handle == handle)
     }
 
-    /// How much of the chunk belonged to its file at that time; `u64::MAX` if the file had not been
-    /// truncated.
+    /// Bytes of the chunk that belonged to its file at `then`; `u64::MAX` before any truncation.
     pub(super) fn length_in_file(&self, handle: ChunkHandle, then: Time) -> u64 {
         let all_applied = self.truncations.iter().filter(|t| t.handle == handle).filter_map(|t| t.applied);
         all_applied
@@ -263,8 +260,7 @@ impl World {
         self.length_in_file(handle, self.now) == 0
     }
 
-    /// Checks that an acknowledged write does not lie beyond a truncation that was finished before the write
-    /// began.
+    /// Checks that an acknowledged write is not beyond a truncation that finished before the write began.
     pub(super) fn check_not_beyond_truncation(&self, acked: &AckedWrite) {
         let all = self.truncations.iter().enumerate();
         for (number, t) in all.filter(|(_, t)| t.handle == acked.handle) {

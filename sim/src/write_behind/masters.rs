@@ -274,8 +274,7 @@ impl World {
         change(self.masters.borrow_mut().holders.entry(holder).or_default())
     }
 
-    /// Handles the end of a mount's delegations: its unsent changes are lost, so they are removed from the
-    /// reference.
+    /// Ends a mount's delegations. Its unsent changes are lost, and so removed from the reference.
     fn on_holder_ended(&self, holder: ClientId) {
         let known =
             self.progress(holder, |known| std::mem::replace(known, Progress { is_over: true, ..*known }));
@@ -433,8 +432,7 @@ impl World {
         self.check_bytes(attr);
     }
 
-    /// Checks that the masters' namespace equals the reference, apart from changes that mounts have not sent
-    /// yet.
+    /// Checks that the masters' namespace equals the reference, apart from the mounts' unsent changes.
     pub fn check_names(&self) {
         let progress = self.masters.borrow().holders.clone();
         let has =

@@ -40,7 +40,6 @@ impl fmt::Debug for Op {
     }
 }
 
-/// A line about the changes of a batch.
 pub fn describe(changes: &[Change]) -> String {
     let one = |change: &Change| match &change.kind {
         ChangeKind::Make { inode, place, .. } => format!("make {} ({inode})", text(place)),

@@ -14,14 +14,12 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
-/// How long a program waits for the masters. Apart from stores that hang, nothing in the simulation lasts
-/// that long.
+/// A program's timeout for the masters. Only a hang of the stores lasts longer.
 const LIMIT: Span = Span::from_ms(30_000);
 /// A batch without an answer is sent again as a new request after this time.
 const BATCH_LIMIT: Span = Span::from_ms(1000);
 const REFUSED_FOR: Span = Span::from_ms(2000);
 
-/// Why an operation fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpError {
     Refused(Code),
@@ -39,8 +37,7 @@ pub struct Mount {
     pub core: RefCell<WriteBehind>,
     pub holder: Cell<ClientId>,
     client: Client,
-    /// A reader-writer lock: the number of operations in progress at the masters, or -1 while a delegation is
-    /// being requested.
+    /// Reader-writer lock: the number of operations at the masters, or -1 during a delegation request.
     lock: Cell<i32>,
     exclusive_waiters: Cell<u32>,
     refused: RefCell<BTreeMap<FileId, Time>>,
@@ -224,8 +221,7 @@ impl Mount {
         after == AfterFailure::SendAgain
     }
 
-    /// Discards the delegations of a holder that the masters have ended. Ignores late replies about an
-    /// earlier holder.
+    /// Discards the delegations that the masters have ended. Ignores late replies about an earlier holder.
     fn lose(&self, holder: ClientId) {
         if holder != self.holder.get() {
             return;

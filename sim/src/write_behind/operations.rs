@@ -14,8 +14,7 @@ use std::rc::Rc;
 
 const OWNER: Owner = Owner { uid: 5, gid: 5 };
 
-/// Guard for a change made at the masters. Dropping it invalidates the cached names and inodes that the
-/// change touches.
+/// Guard for a change at the masters. Invalidates the affected names and inodes when dropped.
 struct RemoteChange<'a> {
     mount: &'a Mount,
     names: Vec<Place>,
@@ -49,8 +48,7 @@ impl Mount {
         Ok(begun)
     }
 
-    /// Checks the outcome of a local operation against the reference. `None` if the operation must go to the
-    /// masters.
+    /// Checks a local operation against the reference. `None` if the operation must go to the masters.
     fn check_local<T>(&self, outcome: Local<T>, op: impl FnOnce(&T) -> Op) -> Option<Outcome<T>> {
         let number = self.core.borrow().last_change();
         self.check_local_numbered(outcome, number, op)

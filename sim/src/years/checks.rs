@@ -145,8 +145,7 @@ pub fn step(cluster: &Cluster, command: &Command) {
     }
 }
 
-/// Checks a settled cluster: no useful move is left, nothing moves any more, and the health report is
-/// accurate.
+/// Checks a settled cluster: no useful move is left, nothing moves, and the health report is accurate.
 pub fn at_rest(cluster: &mut Cluster, directories: &[String]) {
     // Earlier state machine versions choose target stores themselves, so some moves wait until that choice
     // matches the planner's.
@@ -229,8 +228,7 @@ fn no_step_is_left(chunk: &Placement) {
     }
 }
 
-/// Checks that a chunk whose erasure policy is off is replicated again, if each replica could get its own
-/// rack.
+/// Checks that a chunk whose erasure policy is off is replicated again, if there is a rack per replica.
 fn no_strips_are_left(chunk: &Placement) {
     let (cluster, file) = (chunk.cluster, chunk.cluster.file(chunk.handle));
     let policy = erasure_report(&cluster.state, file.path.as_bytes()).expect("the file exists").policy;

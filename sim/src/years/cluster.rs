@@ -1,5 +1,4 @@
-//! The real masters' state with simulated disks, which carry out the masters' instructions and report their
-//! usage late.
+//! The real masters' state with simulated disks, which follow instructions and report their usage late.
 
 use super::{Stats, checks};
 use common::limits::REPLICATION_DEFAULT;
@@ -88,8 +87,7 @@ pub struct Cluster {
     /// When the leader last proposed something.
     proposed: Time,
     requests: u64,
-    /// The last repair attempt whose target the state machine chose itself, as versions without the planner
-    /// do.
+    /// The last repair attempt whose target the state machine chose, as versions without the planner do.
     last_unplanned: u64,
 }
 
@@ -387,7 +385,6 @@ impl Cluster {
         self.delete_copies();
     }
 
-    /// One round of the leader.
     fn leader_tick(&mut self) {
         let now = self.now;
         let able =

@@ -344,8 +344,7 @@ impl Program {
         Ok(())
     }
 
-    /// Copies a file or a part of it by reference, also from a snapshot, and replaces the content of another
-    /// file.
+    /// Replaces a file's content with a clone of all or part of another file, possibly from a snapshot.
     fn clone(&mut self) -> anyhow::Result<()> {
         let to = self.random_name();
         let snapshot = self.snapshots.iter().choose(&mut self.rng).filter(|_| self.rng.random_bool(0.3));
