@@ -15,7 +15,7 @@ use workers::{Access, Filler, Lister, Metadata, Objects, Transfers};
 
 const SMALL_BYTES: usize = 4096;
 /// Number of small objects that each client reads in turn.
-const SMALL_OBJECTS_PER_CLIENT: u64 = 16;
+const OBJECTS_READ: u64 = 16;
 /// Number of concurrent puts that create the objects for the listing benchmark.
 const CONCURRENT_PUTS: u64 = 256;
 
@@ -200,12 +200,12 @@ impl Loads<'_> {
             Side::Measured,
             true,
             &sets,
-            0..SMALL_OBJECTS_PER_CLIENT,
+            0..OBJECTS_READ,
             &LoadPlan::until_done(clients),
         )
         .await?;
         let get = async |side| {
-            self.transfer(side, false, &sets, (0..SMALL_OBJECTS_PER_CLIENT).cycle(), self.plan).await
+            self.transfer(side, false, &sets, (0..OBJECTS_READ).cycle(), self.plan).await
         };
         let gets = self.compare(&group("get"), VERSUS_LIBRARY, Row::ops, get).await?;
         Ok([puts, gets].concat())

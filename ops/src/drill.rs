@@ -65,7 +65,7 @@ pub const DRILLS: &[Drill] = &[
     drill("leader-pause", DrillKind::LeaderPause, "SIGSTOP of the leading master for 6 s"),
     drill(
         "masters-lost",
-        DrillKind::TwoMastersKill,
+        DrillKind::QuorumLoss,
         "kill -9 of two of three masters, which are back after 4 s",
     ),
     drill(

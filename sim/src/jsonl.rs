@@ -72,7 +72,7 @@ struct Link {
 }
 
 /// A client's write in progress.
-struct PendingWrite {
+struct ClientWrite {
     src: String,
     msg_id: Value,
     primary: StoreId,
@@ -92,7 +92,7 @@ struct JsonNode<W> {
     master: Metadata,
     allocations: BTreeMap<(String, u64), Value>,
     links: BTreeMap<String, Link>,
-    writes: BTreeMap<u64, PendingWrite>,
+    writes: BTreeMap<u64, ClientWrite>,
     next_write: u64,
     began: Instant,
 }
@@ -308,7 +308,7 @@ impl<W: Write> JsonNode<W> {
         };
         let pieces_left = data.len().div_ceil(PIECE_BYTES_MAX);
         let until = Instant::now() + REPLY_TIMEOUT;
-        let write = PendingWrite {
+        let write = ClientWrite {
             src: src.into(),
             msg_id: msg_id.clone(),
             primary,

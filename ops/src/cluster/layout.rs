@@ -16,7 +16,7 @@ const MASTER_PORT: u16 = 4600;
 /// without it.
 pub const CLIENT_FILE: &str = "cluster.toml";
 /// The name of `CLIENT_FILE` while the cluster is being created.
-pub(super) const UNFINISHED_CLIENT_FILE: &str = "cluster.toml.tmp";
+pub(super) const TEMP_CLIENT_FILE: &str = "cluster.toml.tmp";
 /// Exists until the new cluster's root directory has its owner and its number of replicas.
 pub(super) const SETUP_PENDING_FILE: &str = "cluster.new";
 
@@ -44,12 +44,12 @@ pub(super) fn make(dir: &Path, spec: &Spec, binary: &Path, net: Option<&Net>) ->
             master_addrs(spec, net)?,
         ),
     };
-    // A resumed start recognises its own configurations by comparing them with `UNFINISHED_CLIENT_FILE`, so remove them before
+    // A resumed start recognises its own configurations by comparing them with `TEMP_CLIENT_FILE`, so remove them before
     // rewriting that file.
     for config in configs {
         std::fs::remove_file(&config).with_context(|| format!("remove {}", config.display()))?;
     }
-    files::replace(&dir.join(UNFINISHED_CLIENT_FILE), &toml::to_string(&client)?)?;
+    files::replace(&dir.join(TEMP_CLIENT_FILE), &toml::to_string(&client)?)?;
     for id in 1..=spec.masters {
         let home = dir.join(format!("m{id}"));
         std::fs::create_dir_all(&home)?;
@@ -62,10 +62,10 @@ pub(super) fn make(dir: &Path, spec: &Spec, binary: &Path, net: Option<&Net>) ->
     }
     if spec.security == Security::Closed {
         let administrator = credentials::make(dir, spec, &client)?;
-        files::write_private(&dir.join(UNFINISHED_CLIENT_FILE), &toml::to_string(&administrator)?)?;
+        files::write_private(&dir.join(TEMP_CLIENT_FILE), &toml::to_string(&administrator)?)?;
     }
     std::fs::write(dir.join(SETUP_PENDING_FILE), "")?;
-    std::fs::rename(dir.join(UNFINISHED_CLIENT_FILE), dir.join(CLIENT_FILE))?;
+    std::fs::rename(dir.join(TEMP_CLIENT_FILE), dir.join(CLIENT_FILE))?;
     Ok(())
 }
 

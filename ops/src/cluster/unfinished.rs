@@ -1,7 +1,7 @@
 //! Checks the directory in which a cluster is to be created. Files of an interrupted first start are
 //! completed. Files of other programs are never changed.
 
-use super::layout::{CLIENT_FILE, SETUP_PENDING_FILE, UNFINISHED_CLIENT_FILE, directories};
+use super::layout::{CLIENT_FILE, SETUP_PENDING_FILE, TEMP_CLIENT_FILE, directories};
 use super::{ClientFile, LOCK, join, running_pid};
 use anyhow::{Context, bail, ensure};
 use master::credential;
@@ -71,7 +71,7 @@ pub(super) fn find(dir: &Path) -> anyhow::Result<Unfinished> {
         read(&lock)?.is_none_or(|pid| pid.trim().bytes().all(|b| b.is_ascii_digit())),
         foreign_file_message(&lock)
     );
-    let begun = dir.join(UNFINISHED_CLIENT_FILE);
+    let begun = dir.join(TEMP_CLIENT_FILE);
     let client: Option<ClientFile> = match read(&begun)? {
         Some(text) if !text.is_empty() => {
             let read = ClientFile::parse(&text).map_err(anyhow::Error::msg);
@@ -181,7 +181,7 @@ mod tests {
     #[test]
     fn an_interrupted_start_is_completed() {
         let begun = [
-            (UNFINISHED_CLIENT_FILE, CLIENT),
+            (TEMP_CLIENT_FILE, CLIENT),
             ("up.lock", "17\n"),
             ("m1/config.toml", MASTER),
             ("m1/data/identity", IDENTITY),
@@ -190,7 +190,7 @@ mod tests {
             ("m2/notes", "of others, and not in the way"),
         ];
         assert_eq!(with(&begun).unwrap(), 2);
-        assert_eq!(with(&[(UNFINISHED_CLIENT_FILE, "")]).unwrap(), 0);
+        assert_eq!(with(&[(TEMP_CLIENT_FILE, "")]).unwrap(), 0);
         assert_eq!(with(&[]).unwrap(), 0);
     }
 
@@ -200,19 +200,19 @@ mod tests {
         for (files, named) in [
             (vec![("m1/config.toml", MASTER)], "m1/config.toml"),
             (vec![("cs3/config.toml", CHUNKSERVER)], "cs3/config.toml"),
-            (vec![(UNFINISHED_CLIENT_FILE, &other), ("m1/config.toml", MASTER)], "m1/config.toml"),
-            (vec![(UNFINISHED_CLIENT_FILE, &other), ("cs1/config.toml", CHUNKSERVER)], "cs1/config.toml"),
-            (vec![(UNFINISHED_CLIENT_FILE, &other), ("m2/data/identity", IDENTITY)], "m2/data"),
+            (vec![(TEMP_CLIENT_FILE, &other), ("m1/config.toml", MASTER)], "m1/config.toml"),
+            (vec![(TEMP_CLIENT_FILE, &other), ("cs1/config.toml", CHUNKSERVER)], "cs1/config.toml"),
+            (vec![(TEMP_CLIENT_FILE, &other), ("m2/data/identity", IDENTITY)], "m2/data"),
             (
                 vec![
-                    (UNFINISHED_CLIENT_FILE, CLIENT),
+                    (TEMP_CLIENT_FILE, CLIENT),
                     ("cs1/config.toml", CHUNKSERVER),
                     ("cs1/data/meta.toml", ""),
                 ],
                 "cs1/data",
             ),
             (vec![("m1/config.toml", "[package]")], "m1/config.toml"),
-            (vec![(UNFINISHED_CLIENT_FILE, "a draft")], UNFINISHED_CLIENT_FILE),
+            (vec![(TEMP_CLIENT_FILE, "a draft")], TEMP_CLIENT_FILE),
             (vec![("up.lock", "a note")], "up.lock"),
             (vec![(SETUP_PENDING_FILE, "a note")], SETUP_PENDING_FILE),
         ] {

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 pub(super) enum DrillKind {
     LeaderKill,
     LeaderPause,
-    TwoMastersKill,
+    QuorumLoss,
     RollingRestart,
     Drain,
     Grow,
@@ -84,7 +84,7 @@ impl FaultContext<'_> {
                 let name = leader(self.client).await?;
                 pause(self.cluster.pid(&name).context("the leader does not run")?).await?;
             }
-            DrillKind::TwoMastersKill => self.two_masters().await?,
+            DrillKind::QuorumLoss => self.two_masters().await?,
             DrillKind::RollingRestart => {
                 for name in self.cluster.names()? {
                     self.cluster.stop_server(&name)?;

@@ -84,7 +84,7 @@ pub struct ChangeReply {
 }
 
 /// The reply to a lookup: the inode if it exists, and the masters' time of the read.
-pub struct LookupReply {
+pub struct LookupResult {
     pub known: Option<Known>,
     pub read_ns: u64,
     pub may: MayCache,
@@ -108,7 +108,7 @@ impl World {
         self: Rc<Self>,
         lease: Option<CacheLease>,
         path: Vec<u8>,
-    ) -> Option<LookupReply> {
+    ) -> Option<LookupResult> {
         let request = MasterRequest::Lookup { path: path.clone() };
         while self.masters.borrow().state.delegation_conflict(Asker::Other, &request).is_some() {
             self.tasks.sleep_ms(2).await;
@@ -124,7 +124,7 @@ impl World {
             format!("masters: {path} is {inode:?}, {may:?} under {:?}", lease.map(|lease| lease.number))
         });
         let known = attr.map(|attr| Known { attr, chunk: None, lacks_xattrs: false, read_ns });
-        Some(LookupReply { known, read_ns, may })
+        Some(LookupResult { known, read_ns, may })
     }
 
     /// Answers a message about the cache of a mount.

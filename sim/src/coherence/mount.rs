@@ -2,7 +2,7 @@
 
 use super::World;
 use super::kernel::Kernel;
-use super::masters::LookupReply;
+use super::masters::LookupResult;
 use crate::write_behind::scheduler::Process;
 use client_core::RequestCounter;
 use client_core::names::{KernelDrop, KernelTimes, Known, Leads, NameIn, Names};
@@ -73,7 +73,7 @@ impl Mount {
     }
 
     /// Converts a time of this machine's clock to simulation time.
-    fn to_simulation_time(&self, time: Time) -> Time {
+    fn global_time(&self, time: Time) -> Time {
         Time(time.0.saturating_sub(BOOT_NS) / self.rate * 1000)
     }
 
@@ -157,7 +157,7 @@ impl Mount {
                 .world
                 .send_request(ATTEMPT_TIMEOUT, |world| world.serve_lookup(asked.lease, path.clone()))
                 .await;
-            if let Some(LookupReply { known, read_ns, may }) = reply {
+            if let Some(LookupResult { known, read_ns, may }) = reply {
                 let answer = (known.clone(), read_ns);
                 self.names.borrow_mut().on_answer(self.now(), &asked, (directory, name), answer, &may);
                 return known;
@@ -288,7 +288,7 @@ impl Mount {
     }
 
     async fn invalidate(self: Rc<Self>, drop: KernelDrop) {
-        let (began, until) = (self.world.tasks.now(), self.to_simulation_time(drop.until));
+        let (began, until) = (self.world.tasks.now(), self.global_time(drop.until));
         if !self.world.plan.is_fault_free && self.world.tasks.chance(0.002) {
             // The invalidating thread hangs, while the mount keeps polling.
             self.world.tasks.sleep_ms(5000).await;
@@ -302,7 +302,7 @@ impl Mount {
         if !drop.expired.is_empty() {
             self.world
                 .tasks
-                .sleep(self.to_simulation_time(drop.expire_from).since(self.world.tasks.now()))
+                .sleep(self.global_time(drop.expire_from).since(self.world.tasks.now()))
                 .await;
         }
         for place in &drop.expired {

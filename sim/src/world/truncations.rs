@@ -240,8 +240,8 @@ impl World {
 
     /// Bytes of the chunk that belonged to its file at `then`; `u64::MAX` before any truncation.
     pub(super) fn length_in_file(&self, handle: ChunkHandle, then: Time) -> u64 {
-        let all_applied = self.truncations.iter().filter(|t| t.handle == handle).filter_map(|t| t.applied);
-        all_applied
+        let all = self.truncations.iter().filter(|t| t.handle == handle).filter_map(|t| t.applied);
+        all
             .filter(|applied| applied.at <= then)
             .map(|applied| applied.length)
             .min()
@@ -250,8 +250,8 @@ impl World {
 
     /// All values of `length_in_file` between two moments.
     pub(super) fn lengths_in_file(&self, handle: ChunkHandle, since: Time, until: Time) -> Vec<u64> {
-        let all_applied = self.truncations.iter().filter(|t| t.handle == handle).filter_map(|t| t.applied);
-        let between = all_applied.map(|applied| applied.at).filter(|at| (since..=until).contains(at));
+        let all = self.truncations.iter().filter(|t| t.handle == handle).filter_map(|t| t.applied);
+        let between = all.map(|applied| applied.at).filter(|at| (since..=until).contains(at));
         std::iter::once(since).chain(between).map(|at| self.length_in_file(handle, at)).collect()
     }
 

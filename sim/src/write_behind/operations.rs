@@ -51,10 +51,10 @@ impl Mount {
     /// Checks a local operation against the reference. `None` if the operation must go to the masters.
     fn check_local<T>(&self, outcome: Local<T>, op: impl FnOnce(&T) -> Op) -> Option<Outcome<T>> {
         let number = self.core.borrow().last_change();
-        self.check_local_numbered(outcome, number, op)
+        self.check_numbered(outcome, number, op)
     }
 
-    fn check_local_numbered<T>(
+    fn check_numbered<T>(
         &self,
         outcome: Local<T>,
         number: u64,
@@ -213,7 +213,7 @@ impl Mount {
         let changed = self.core.borrow_mut().set_attr(inode, change, known, now, ns);
         let last = self.core.borrow().last_change();
         let number = if last == before { MERGED } else { last };
-        if let Some(changed) = self.check_local_numbered(changed, number, |_| Op::SetMode { inode, mode }) {
+        if let Some(changed) = self.check_numbered(changed, number, |_| Op::SetMode { inode, mode }) {
             return changed.map(drop);
         }
         let _change = self.begin_remote_change(&[], &[inode]).await?;
