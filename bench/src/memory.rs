@@ -19,6 +19,12 @@ fn resident() -> anyhow::Result<u64> {
     Ok(pages * 4096)
 }
 
+/// The exclusive creation of a file, optionally with its parent directories and a first chunk.
+pub(crate) fn create(path: String, parents: bool, chunk: bool) -> Mutation {
+    let (owner, near) = (Owner::default(), String::new());
+    Mutation::Create { path: path.into(), mode: 0o644, owner, exclusive: true, parents, chunk, near }
+}
+
 /// The state of masters in this process.
 pub(crate) struct Masters {
     pub state: Metadata,
@@ -69,15 +75,7 @@ impl Masters {
                 let (path, owner) = (dir.clone().into(), Owner::default());
                 self.mutate(Mutation::Mkdir { path, parents: true, mode: 0o755, owner });
             }
-            self.mutate(Mutation::Create {
-                path: format!("{dir}/file-{n:09}").into(),
-                mode: 0o644,
-                owner: Owner::default(),
-                exclusive: true,
-                parents: false,
-                chunk,
-                near: String::new(),
-            });
+            self.mutate(create(format!("{dir}/file-{n:09}"), false, chunk));
         }
         let took = began.elapsed().as_secs_f64();
         Ok(((resident()? - before) as f64 / files as f64, files as f64 / took))

@@ -1,9 +1,9 @@
 //! Measures how long a master needs after the death of a store until it knows the chunks of that store, and the
 //! first ones to repair.
 
-use crate::memory::Masters;
+use crate::memory::{Masters, create};
 use common::StoreId;
-use common::wire::client_master::{MasterReply, Mutation, Owner};
+use common::wire::client_master::{MasterReply, Mutation};
 use master_core::Command;
 use master_core::planner::{KnownStores, Planner, RepairCursor, StoreView, Traffic};
 use serde_json::json;
@@ -18,15 +18,7 @@ const DEAD: StoreId = StoreId(1);
 impl Masters {
     /// Creates a file with this many chunks.
     fn create_file(&mut self, path: String, chunks: u64) -> anyhow::Result<()> {
-        let created = self.mutate(Mutation::Create {
-            path: path.into(),
-            mode: 0o644,
-            owner: Owner::default(),
-            exclusive: true,
-            parents: true,
-            chunk: true,
-            near: String::new(),
-        });
+        let created = self.mutate(create(path, true, true));
         let MasterReply::AttrAndChunk { attr, .. } = created else {
             anyhow::bail!("create a file: {created:?}");
         };

@@ -196,17 +196,8 @@ impl Loads<'_> {
         let put = async |side| self.transfer(side, true, &new_sets(), 0..u64::MAX, self.plan).await;
         let puts = self.compare(&group("put"), VERSUS_LIBRARY, Row::ops, put).await?;
         let sets = new_sets();
-        self.transfer(
-            Side::Measured,
-            true,
-            &sets,
-            0..OBJECTS_READ,
-            &LoadPlan::until_done(clients),
-        )
-        .await?;
-        let get = async |side| {
-            self.transfer(side, false, &sets, (0..OBJECTS_READ).cycle(), self.plan).await
-        };
+        self.transfer(Side::Measured, true, &sets, 0..OBJECTS_READ, &LoadPlan::until_done(clients)).await?;
+        let get = async |side| self.transfer(side, false, &sets, (0..OBJECTS_READ).cycle(), self.plan).await;
         let gets = self.compare(&group("get"), VERSUS_LIBRARY, Row::ops, get).await?;
         Ok([puts, gets].concat())
     }

@@ -94,11 +94,8 @@ impl JobContext<'_> {
         let mut workers = vec![];
         for (n, client) in clients.iter().enumerate() {
             let file = client.put(&self.path(n, 0));
-            workers.push(Put {
-                file: Some(file),
-                block: random_bytes(WRITE_BYTES_MAX, n as u64),
-                left: each,
-            });
+            let block = random_bytes(WRITE_BYTES_MAX, n as u64);
+            workers.push(Put { file: Some(file), block, left: each });
         }
         let rows = drive(&name, &["write, 1 MiB"], &plan, workers).await?;
         close(clients).await;

@@ -63,11 +63,7 @@ const fn drill(name: &'static str, kind: DrillKind, description: &'static str) -
 pub const DRILLS: &[Drill] = &[
     drill("leader-kill", DrillKind::LeaderKill, "kill -9 of the leading master"),
     drill("leader-pause", DrillKind::LeaderPause, "SIGSTOP of the leading master for 6 s"),
-    drill(
-        "masters-lost",
-        DrillKind::QuorumLoss,
-        "kill -9 of two of three masters, which are back after 4 s",
-    ),
+    drill("masters-lost", DrillKind::QuorumLoss, "kill -9 of two of three masters, which are back after 4 s"),
     drill(
         "rolling-restart",
         DrillKind::RollingRestart,

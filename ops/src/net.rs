@@ -31,11 +31,8 @@ pub fn enter_namespace() -> anyhow::Result<()> {
     if !is_root() {
         command.arg("--map-root-user");
     }
-    command
-        .arg("--")
-        .arg(std::env::current_exe()?)
-        .args(std::env::args_os().skip(1))
-        .env(IN_NAMESPACE_VARIABLE, "1");
+    command.arg("--").arg(std::env::current_exe()?).args(std::env::args_os().skip(1));
+    command.env(IN_NAMESPACE_VARIABLE, "1");
     Err(command.exec()).context("start unshare (of util-linux): this drill needs a network of its own")
 }
 
@@ -150,22 +147,8 @@ impl Net {
     /// Drops all packets from one host to another. The other direction still works.
     pub fn block(&self, from: &str, to: &str) -> anyhow::Result<()> {
         let to = self.addr(to).to_string();
-        tool(
-            "ip",
-            &[
-                "-n",
-                from,
-                "neigh",
-                "replace",
-                &to,
-                "lladdr",
-                BLACKHOLE_MAC,
-                "dev",
-                "eth0",
-                "nud",
-                "permanent",
-            ],
-        )
+        let entry = [&to, "lladdr", BLACKHOLE_MAC, "dev", "eth0", "nud", "permanent"];
+        tool("ip", &[&["-n", from, "neigh", "replace"], &entry[..]].concat())
     }
 
     /// Drops a random share of the packets that a host sends and receives, like a bad cable.

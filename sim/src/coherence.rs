@@ -10,7 +10,7 @@ mod masters;
 mod mount;
 mod programs;
 
-use crate::run::{Failure, catch_panic};
+use crate::run::{Failure, Trace, catch_panic};
 use crate::write_behind::scheduler::{Process, Scheduler};
 use common::wire::client_master::Attr;
 use common::wire::path::{entry_path, inode_path};
@@ -19,12 +19,10 @@ use master_core::Metadata;
 use master_core::leader::CacheBounds;
 use masters::Masters;
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::future::Future;
 use std::rc::Rc;
-
-const TRACE_LINES_MAX: usize = 200;
 
 /// The parameters of a run, drawn from its seed.
 struct Plan {
@@ -75,7 +73,7 @@ struct World {
     /// Partitioned processes, and when each partition ends.
     partitioned_until: RefCell<BTreeMap<Process, Time>>,
     done: Cell<Stats>,
-    trace: RefCell<VecDeque<String>>,
+    trace: Trace<200>,
 }
 
 /// A read-only system call of a program.
@@ -88,12 +86,7 @@ struct Call {
 
 impl World {
     fn add_trace(&self, what: impl FnOnce() -> String) {
-        let mut trace = self.trace.borrow_mut();
-        if trace.len() == TRACE_LINES_MAX {
-            trace.pop_front();
-        }
-        let now = self.tasks.now().0;
-        trace.push_back(format!("{:>6}.{:03} ms  {}", now / 1_000_000, now / 1000 % 1000, what()));
+        self.trace.add(self.tasks.now(), what());
     }
 
     fn count(&self, how: impl FnOnce(&mut Stats)) {
@@ -252,15 +245,12 @@ pub fn run(seed: u64) -> Result<Stats, Failure> {
         last_blocked_at: Cell::new(Time(0)),
         partitioned_until: RefCell::default(),
         done: Cell::default(),
-        trace: RefCell::default(),
+        trace: Trace::default(),
     });
     let outcome = catch_panic(|| {
         programs::run(&world);
         world.masters.borrow().state.check();
         world.done.get()
     });
-    outcome.map_err(|what| Failure {
-        what,
-        trace: world.trace.try_borrow().map_or(vec![], |trace| trace.iter().cloned().collect()),
-    })
+    outcome.map_err(|what| Failure { what, trace: world.trace.take() })
 }

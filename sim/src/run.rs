@@ -4,7 +4,9 @@ use crate::fingerprint::Fingerprint;
 pub use crate::stats::RunStats;
 use crate::world::World;
 use crate::world::plan::Plan;
+use common::Time;
 use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, PanicHookInfo, catch_unwind, set_hook, take_hook};
 use std::sync::Once;
 
@@ -15,6 +17,24 @@ pub struct Failure {
     pub what: String,
     /// The events that led to the failure.
     pub trace: Vec<String>,
+}
+
+/// The most recent events of a run, for the report of its failure.
+#[derive(Default)]
+pub(crate) struct Trace<const LINES_MAX: usize>(RefCell<VecDeque<String>>);
+
+impl<const LINES_MAX: usize> Trace<LINES_MAX> {
+    pub fn add(&self, now: Time, line: String) {
+        let mut lines = self.0.borrow_mut();
+        if lines.len() == LINES_MAX {
+            lines.pop_front();
+        }
+        lines.push_back(format!("{:>6}.{:03} ms  {line}", now.0 / 1_000_000, now.0 / 1000 % 1000));
+    }
+
+    pub fn take(&self) -> Vec<String> {
+        self.0.take().into()
+    }
 }
 
 thread_local! {

@@ -335,8 +335,6 @@ pub struct AckedWrite {
     pub data: Bytes,
     /// The write's sequence number in its chunk.
     pub serial: u64,
-    /// Whether the write was an append.
-    pub append: bool,
     /// Time of the first attempt.
     pub begun_at: Time,
     /// Time of the acknowledgement.
@@ -628,17 +626,17 @@ impl World {
             }
         }
         self.last_arrival.insert((from, to, bulk), at);
-        let incarnation = self.servers[to].incarnation;
-        self.schedule(at, Event::Step { store: to, incarnation, input: Box::new(input) });
+        self.schedule(at, self.input_event(to, input));
     }
 
     /// Delivers an input that does not come from another store, after a link delay.
     fn send_input(&mut self, n: usize, input: Input) {
-        self.schedule_soon(Event::Step {
-            store: n,
-            incarnation: self.incarnation(n),
-            input: Box::new(input),
-        });
+        self.schedule_soon(self.input_event(n, input));
+    }
+
+    /// The event that delivers an input to the current process of a store.
+    fn input_event(&self, store: usize, input: Input) -> Event {
+        Event::Step { store, incarnation: self.incarnation(store), input: Box::new(input) }
     }
 
     // --- processes -------------------------------------------------------------------------
@@ -711,10 +709,8 @@ impl World {
             FaultKind::Hang { store, ms } => {
                 let incarnation = self.servers[store].incarnation;
                 self.servers[store].hung_until = self.now + Span::from_ms(ms);
-                self.schedule(
-                    self.now + Span::from_ms(SELF_FENCE_MS),
-                    Event::SelfFence { store, incarnation },
-                );
+                let at = self.now + Span::from_ms(SELF_FENCE_MS);
+                self.schedule(at, Event::SelfFence { store, incarnation });
             }
             FaultKind::Cut { from, to, ms, breaks } => {
                 let until = self.now + Span::from_ms(ms);
@@ -872,10 +868,8 @@ impl World {
                 let delay = if slow { SLOW_MASTERS_NS } else { 200_000..2_000_000 };
                 let at = self.now + Span(self.rng.random_range(delay));
                 let session = self.servers[n].session;
-                self.schedule(
-                    at,
-                    Event::MasterRequest { store: n, incarnation, session, ask, since: self.now },
-                );
+                let request = Event::MasterRequest { store: n, incarnation, session, ask, since: self.now };
+                self.schedule(at, request);
             }
             Output::Renewed(renewed) => self.on_renewed(n, renewed),
             Output::SessionOver(session) => self.on_session_over(n, session),
@@ -1012,10 +1006,8 @@ impl World {
             Event::Step { store, input, .. } => self.step(store, *input),
             Event::Disk { store, incarnation, op } if self.now < self.servers[store].hung_until => {
                 // Disk operations keep their order.
-                self.schedule(
-                    self.servers[store].hung_until + Span(1),
-                    Event::Disk { store, incarnation, op },
-                );
+                let at = self.servers[store].hung_until + Span(1);
+                self.schedule(at, Event::Disk { store, incarnation, op });
             }
             Event::Disk { store, op, .. } => {
                 let disk = &mut self.servers[store].disk;

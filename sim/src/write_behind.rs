@@ -11,7 +11,7 @@ mod plan;
 mod programs;
 pub(crate) mod scheduler;
 
-use crate::run::{Failure, catch_panic};
+use crate::run::{Failure, Trace, catch_panic};
 use client_core::Attempts;
 use common::limits::CLIENT_RETRY_MS;
 use common::wire::client_master::{Attr, MasterReply, MasterRequest};
@@ -22,10 +22,9 @@ use model::Model;
 use plan::Plan;
 use scheduler::{Process, Scheduler, TaskId};
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-const TRACE_LINES_MAX: usize = 80;
 /// A client sends a request again after this time.
 const ATTEMPT_TIMEOUT: Span = Span::from_ms(1200);
 
@@ -69,7 +68,7 @@ struct World {
     masters: RefCell<Masters>,
     model: RefCell<Model>,
     files: RefCell<BTreeMap<FileId, Data>>,
-    trace: RefCell<VecDeque<String>>,
+    trace: Trace<80>,
     /// Partitioned processes, and when each partition ends.
     partitioned_until: RefCell<BTreeMap<Process, Time>>,
     /// How likely a message is lost at present.
@@ -78,12 +77,7 @@ struct World {
 
 impl World {
     fn add_trace(&self, what: impl FnOnce() -> String) {
-        let mut trace = self.trace.borrow_mut();
-        if trace.len() == TRACE_LINES_MAX {
-            trace.pop_front();
-        }
-        let now = self.tasks.now().0;
-        trace.push_back(format!("{:>6}.{:03} ms  {}", now / 1_000_000, now / 1000 % 1000, what()));
+        self.trace.add(self.tasks.now(), what());
     }
 
     /// Sends a request that changes nothing.
@@ -248,7 +242,7 @@ pub fn run(seed: u64) -> Result<Stats, Failure> {
         masters: RefCell::default(),
         model: RefCell::default(),
         files: RefCell::default(),
-        trace: RefCell::default(),
+        trace: Trace::default(),
         partitioned_until: RefCell::default(),
         losses: Cell::new(0.002),
     });
@@ -262,8 +256,5 @@ pub fn run(seed: u64) -> Result<Stats, Failure> {
         });
         Stats { changes: world.model.borrow().len() as u64, delayed, ended }
     });
-    outcome.map_err(|what| Failure {
-        what,
-        trace: world.trace.try_borrow().map_or(vec![], |trace| trace.iter().cloned().collect()),
-    })
+    outcome.map_err(|what| Failure { what, trace: world.trace.take() })
 }

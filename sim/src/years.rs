@@ -9,7 +9,7 @@ mod tenants;
 use crate::run::{Failure, catch_panic};
 use cluster::{Cluster, Condition};
 use common::limits::CHUNK_BYTES_MAX;
-use common::wire::client_master::{Mutation, Owner, Policy};
+use common::wire::client_master::{Mutation, Policy};
 use common::wire::erasure::ErasurePolicy;
 use common::{Feature, Span, StoreId};
 use master_core::{Command, RULES};
@@ -121,13 +121,7 @@ impl Lifetime {
         }
         for number in 0..self.rng.random_range(1..4) {
             let path = format!("/{number}");
-            let owner = Owner::default();
-            self.cluster.mutate(Mutation::Mkdir {
-                path: path.clone().into(),
-                parents: false,
-                mode: 0o755,
-                owner,
-            });
+            self.cluster.mkdir(&path);
             self.directories.push(path.clone());
             self.change_policy(path);
         }

@@ -206,13 +206,8 @@ impl World {
         };
         let was_answered = self.masters.borrow().state.is_answered(request);
         let answer: Answer = Rc::default();
-        let entry = Entry {
-            request,
-            command,
-            change: number,
-            answer: answer.clone(),
-            requester: self.tasks.current(),
-        };
+        let requester = self.tasks.current();
+        let entry = Entry { request, command, change: number, answer: answer.clone(), requester };
         self.masters.borrow_mut().log.push_back(entry);
         let until = self.tasks.now() + PROPOSAL_LIMIT;
         while answer.borrow().is_none() && self.tasks.now() < until {

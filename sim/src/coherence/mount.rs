@@ -300,10 +300,7 @@ impl Mount {
             }
         }
         if !drop.expired.is_empty() {
-            self.world
-                .tasks
-                .sleep(self.global_time(drop.expire_from).since(self.world.tasks.now()))
-                .await;
+            self.world.tasks.sleep(self.global_time(drop.expire_from).since(self.world.tasks.now())).await;
         }
         for place in &drop.expired {
             if self.kernel.lock(&self.world, place.0, true, until).await {

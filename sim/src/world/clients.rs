@@ -152,7 +152,6 @@ impl World {
 
     fn send_to_store(&mut self, c: usize, to: StoreId, epoch: Epoch, msg: ClientChunk, data: Bytes) {
         let n = self.index(to);
-        let incarnation = self.incarnation(n);
         // Answers contain the number of the write. A write that was sent twice is also answered twice.
         let request = self.writers[c].seq;
         let snapshot = self.writers[c].known_snapshot;
@@ -160,10 +159,9 @@ impl World {
         if self.plan.options.late_writes && self.rng.random_bool(LATE_CHANCE) {
             // The connection was blocked. In the meantime, the client has repeated the request and continued.
             let late = Span(self.rng.random_range(LATE_DELAY_NS));
-            return self
-                .schedule(self.now + late, Event::Step { store: n, incarnation, input: Box::new(input) });
+            return self.schedule(self.now + late, self.input_event(n, input));
         }
-        self.schedule_soon(Event::Step { store: n, incarnation, input: Box::new(input) });
+        self.send_input(n, input);
     }
 
     pub(super) fn on_write_reply(&mut self, c: usize, store: usize, request: u64, msg: ClientChunkReply) {
@@ -191,7 +189,6 @@ impl World {
             }
             ClientChunkReply::Written { offset, serial, .. } => {
                 let pending = self.writers[c].pending.take().expect("checked");
-                let append = pending.offset.is_none();
                 self.trace.push(format!("{} acked {} at {offset} {serial}", self.now.0, pending.request));
                 let handle = self.writers[c].config.handle;
                 let acked = AckedWrite {
@@ -201,7 +198,6 @@ impl World {
                     offset,
                     data: pending.data,
                     serial: serial.0,
-                    append,
                     begun_at: pending.begun_at,
                     acked_at: self.now,
                     known_snapshot: pending.known_snapshot,

@@ -56,29 +56,19 @@ impl World {
         let begin = Mutation::BeginClone { of: source, snapshot: number, file: attr.file, at: 0 };
         // This is refused if a replica is down.
         let MasterReply::Clone { of, to } = self.mutate(begin) else { return };
-        self.clones.push(ChunkClone {
-            source,
-            left,
-            to: to.clone(),
-            since,
-            until,
-            done: false,
-            is_finished: false,
-        });
+        let begun =
+            ChunkClone { source, left, to: to.clone(), since, until, done: false, is_finished: false };
+        self.clones.push(begun);
         let (handle, number) = (of.handle, clone);
         let n = self.index(of.primary);
-        let incarnation = self.incarnation(n);
         let msg = ClientChunk::Fork { handle, to };
         let (conn, epoch, data) = (FIRST_CLONE_CONN + number, of.epoch, Bytes::new());
         let input = Input::Client { conn, request: number, epoch, snapshot: 0, msg, data };
         if self.rng.random_bool(DUPLICATE_CHANCE) {
             let late = Span::from_ms(self.rng.random_range(0..TIMEOUT_MS.end));
-            self.schedule(
-                self.now + late,
-                Event::Step { store: n, incarnation, input: Box::new(input.clone()) },
-            );
+            self.schedule(self.now + late, self.input_event(n, input.clone()));
         }
-        self.schedule_soon(Event::Step { store: n, incarnation, input: Box::new(input) });
+        self.send_input(n, input);
         let patience = Span::from_ms(self.rng.random_range(TIMEOUT_MS));
         self.schedule(self.now + patience, Event::CloneTimeout { number });
     }

@@ -32,15 +32,8 @@ impl World {
         let confirmed = self.servers[n].done.clone();
         let snapshot = self.servers[n].node.as_ref().map_or(0, |node| node.snapshot());
         let fences = self.servers[n].fences.clone();
-        self.schedule_soon(Event::Heartbeat {
-            store: n,
-            incarnation,
-            session,
-            sent,
-            confirmed,
-            snapshot,
-            fences,
-        });
+        let event = Event::Heartbeat { store: n, incarnation, session, sent, confirmed, snapshot, fences };
+        self.schedule_soon(event);
     }
 
     /// The masters send a store the answer to its heartbeat.
@@ -68,14 +61,8 @@ impl World {
         {
             let at = self.now + after.max(Span::from_ms(HEARTBEAT_COPYING_MS));
             self.servers[n].early_heartbeat = at;
-            self.schedule(
-                at,
-                Event::EarlyHeartbeat {
-                    store: n,
-                    incarnation: self.servers[n].incarnation,
-                    session: renewed.session,
-                },
-            );
+            let incarnation = self.incarnation(n);
+            self.schedule(at, Event::EarlyHeartbeat { store: n, incarnation, session: renewed.session });
         }
     }
 

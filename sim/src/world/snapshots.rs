@@ -27,12 +27,8 @@ impl World {
         let name = format!("s{}", self.masters.state.last_snapshot() + 1).into_bytes();
         let mutation = Mutation::Snapshot { path: b"/".to_vec(), name: name.clone() };
         let MasterReply::Snapshots(list) = self.mutate(mutation) else { panic!("no snapshot") };
-        self.taken.push(SnapshotRecord {
-            number: list[0].number,
-            name,
-            requested_at: self.now,
-            finished_at: None,
-        });
+        let number = list[0].number;
+        self.taken.push(SnapshotRecord { number, name, requested_at: self.now, finished_at: None });
     }
 
     /// Deletes the oldest snapshot. Does nothing if the masters have no leader.

@@ -146,10 +146,7 @@ impl World {
         let at = self.now + Span(delay);
         let (incarnation, session) = (self.servers[n].incarnation, self.servers[n].session);
         if self.rng.random_bool(ABORT_CHANCE) {
-            self.schedule(
-                self.now + Span(delay / 2),
-                Event::Step { store: n, incarnation, input: Box::new(ask.unanswered()) },
-            );
+            self.schedule(self.now + Span(delay / 2), self.input_event(n, ask.unanswered()));
             self.schedule(at, Event::AbandonedRequest { store: n, session, ask });
         } else {
             self.schedule(at, Event::MasterRequest { store: n, incarnation, session, ask, since: self.now });

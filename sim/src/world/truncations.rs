@@ -241,11 +241,7 @@ impl World {
     /// Bytes of the chunk that belonged to its file at `then`; `u64::MAX` before any truncation.
     pub(super) fn length_in_file(&self, handle: ChunkHandle, then: Time) -> u64 {
         let all = self.truncations.iter().filter(|t| t.handle == handle).filter_map(|t| t.applied);
-        all
-            .filter(|applied| applied.at <= then)
-            .map(|applied| applied.length)
-            .min()
-            .unwrap_or(u64::MAX)
+        all.filter(|applied| applied.at <= then).map(|applied| applied.length).min().unwrap_or(u64::MAX)
     }
 
     /// All values of `length_in_file` between two moments.

@@ -132,6 +132,11 @@ impl Cluster {
         self.apply(Command::Mutate { request, lowest: self.requests, mutation })
     }
 
+    pub fn mkdir(&mut self, path: &str) {
+        let owner = Owner::default();
+        self.mutate(Mutation::Mkdir { path: path.into(), parents: false, mode: 0o755, owner });
+    }
+
     pub fn disks(&self) -> impl Iterator<Item = (StoreId, &Disk)> {
         self.disks.iter().map(|(id, disk)| (*id, disk))
     }
@@ -150,18 +155,9 @@ impl Cluster {
 
     pub fn add_disk(&mut self, server_uuid: u128, rack: String, capacity: u64) -> StoreId {
         let number = self.disks.len();
-        let register = Register {
-            store: None,
-            uuid: number as u128,
-            server_uuid,
-            incarnation: 1,
-            boot_id: 1,
-            dev_ino: (1, number as u64),
-            rack,
-            addr: ([127, 0, 0, 1], 1).into(),
-            capacity,
-            used: 0,
-        };
+        let addr = ([127, 0, 0, 1], 1).into();
+        let defaults = crate::world::register(number, None, 1);
+        let register = Register { uuid: number as u128, server_uuid, rack, addr, capacity, ..defaults };
         let Reply::Store(StoreReply::Registered { store, server, .. }) =
             self.apply(Command::Register(register.clone()))
         else {

@@ -3,7 +3,7 @@
 
 use super::cluster::Cluster;
 use common::limits::{CHUNK_BYTES_MAX, ORPHAN_UNEXTENDED_FULL_MS};
-use common::wire::client_master::{Mutation, Owner, Quota};
+use common::wire::client_master::{Mutation, Quota};
 use common::{ChunkHandle, FileId, Span};
 use master_core::{Command, RULES};
 use rand::RngExt;
@@ -26,12 +26,7 @@ pub fn run(cluster: &mut Cluster, rng: &mut StdRng) {
     // Each disk has at most one replica of a chunk, so all fits if it fits the smallest one.
     let quota = (CAPACITY_MIN - 2 * CHUNK_BYTES_MAX) / 2 / tenants.len() as u64 - FILE_BYTES_MAX;
     for path in &tenants {
-        cluster.mutate(Mutation::Mkdir {
-            path: path.clone().into(),
-            parents: false,
-            mode: 0o755,
-            owner: Owner::default(),
-        });
+        cluster.mkdir(path);
         cluster.mutate(Mutation::SetQuota {
             path: path.clone().into(),
             quota: Quota { entries: None, bytes: Some(quota) },
