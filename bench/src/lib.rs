@@ -36,43 +36,21 @@ use std::collections::BTreeSet;
 use std::io::IsTerminal;
 use std::path::PathBuf;
 
-/// What to measure.
+/// What to measure. `mib` is the total size of all files, and `bytes` the size of one operation.
 #[derive(Clone, Debug)]
 pub enum Job {
     /// Write files durably, one for each client.
-    Put {
-        /// Total size in MiB.
-        mib: u64,
-    },
+    Put { mib: u64 },
     /// Read files twice.
-    Get {
-        /// Total size in MiB.
-        mib: u64,
-    },
+    Get { mib: u64 },
     /// Append records to one file durably.
-    Append {
-        /// Size of a record in bytes.
-        bytes: u32,
-    },
+    Append { bytes: u32 },
     /// Read random ranges of files, then write random ranges durably.
-    Random {
-        /// Total size in MiB.
-        mib: u64,
-        /// Size of an operation in bytes.
-        bytes: u32,
-    },
+    Random { mib: u64, bytes: u32 },
     /// Read and write random ranges of files at the same time.
-    Mixed {
-        /// Total size in MiB.
-        mib: u64,
-        /// Size of an operation in bytes.
-        bytes: u32,
-    },
+    Mixed { mib: u64, bytes: u32 },
     /// Create small files durably, read them, and remove them.
-    Small {
-        /// Size of a file in bytes.
-        bytes: u32,
-    },
+    Small { bytes: u32 },
     /// Create empty files, look them up, rename them, and remove them.
     Meta,
     /// Put, get and list objects through an S3 gateway, and with the client library.

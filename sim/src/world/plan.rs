@@ -150,7 +150,8 @@ pub struct Fault {
     pub what: FaultKind,
 }
 
-/// A fault, or another event that the plan triggers. Stores are numbered from 0.
+/// A fault, or another event that the plan triggers. Stores, writers and the writers' chunks are numbered
+/// from 0, and `ms` is a fault's duration.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum FaultKind {
     /// A process is killed, and restarted later.
@@ -218,33 +219,18 @@ pub enum FaultKind {
     /// The oldest snapshot is deleted.
     DeleteSnapshot,
     /// A chunk is cloned.
-    Clone {
-        /// Index into the chunks that the writers use.
-        chunk: usize,
-    },
+    Clone { chunk: usize },
     /// The file of a chunk is truncated.
-    Truncate {
-        /// Index into the chunks that the writers use.
-        chunk: usize,
-    },
+    Truncate { chunk: usize },
     /// The file of a chunk is emptied.
-    Empty {
-        /// Index into the chunks that the writers use.
-        chunk: usize,
-    },
+    Empty { chunk: usize },
     /// A store begins a checkpoint.
     Checkpoint { store: usize },
     /// A bit of a chunk's data changes on a disk. For each chunk it is always the same disk, so that the other replicas
     /// have good copies of all data.
-    Damage {
-        /// Index into the chunks that the writers use.
-        chunk: usize,
-    },
+    Damage { chunk: usize },
     /// The multipart upload that contains a chunk is completed.
-    Complete {
-        /// Index into the chunks that the writers use.
-        chunk: usize,
-    },
+    Complete { chunk: usize },
     /// The erasure policy of the root is set.
     Erasure {
         /// The code, such as `4+2`. Without one, coded chunks get replicas again.
