@@ -7,12 +7,12 @@ use std::time::Duration;
 /// A request fails when its connection has been silent for this long. An API server that has lost its power closes nothing.
 pub const SILENT_MAX: Duration = Duration::from_secs(15);
 
-/// Uses the service account of this pod.
+/// Connects to the API server with this pod's service account.
 pub async fn connect() -> anyhow::Result<Client> {
     let mut config = Config::infer().await.context("find the API server")?;
     let limit = Some(SILENT_MAX);
     (config.connect_timeout, config.read_timeout, config.write_timeout) = (limit, limit, limit);
-    // Otherwise the time for which a connection has been idle would count.
+    // Otherwise the idle time before a request would count towards its read timeout.
     config.reset_reader_on_write = true;
     Client::try_from(config).context("connect to the API server")
 }

@@ -43,13 +43,13 @@ use std::time::{Duration, Instant};
 use tasks::Tasks;
 use tokio::sync::{mpsc, watch};
 
-/// How often the controller asks for the few facts that no watch tells it: its own Secret, and the cluster's authorities and
-/// masters.
+/// Poll interval for the state that no watch covers: the controller's own Secret, and the cluster's
+/// certificate authorities and masters.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 const HTTP_PORT: u16 = 7200;
-/// The least pause between two rounds.
+/// Minimum pause between two reconciliation rounds.
 const ROUNDS_APART: Duration = Duration::from_millis(100);
-/// The longest one. No watch tells of the deletion of a snapshot.
+/// Maximum pause between two rounds. No watch reports the deletion of a snapshot.
 const ROUND_EVERY: Duration = Duration::from_secs(60);
 
 #[derive(clap::Args)]
@@ -90,7 +90,7 @@ fn root(text: &str) -> Result<String, &'static str> {
     }
 }
 
-/// What tasks work with.
+/// The connections and directory layout that all tasks share.
 #[derive(Clone)]
 struct Context {
     kubernetes: Arc<Kubernetes>,

@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
 use kube::api::ObjectMeta;
 
-/// The entry of a Secret that has the file.
+/// The key under which a Secret stores the credential file.
 pub const ENTRY: &str = "credential.toml";
 /// The type of Secrets that the controller keeps up to date.
 pub const KIND: &str = "cairn/credential";

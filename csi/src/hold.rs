@@ -5,7 +5,7 @@
 //!
 //! | Message | Meaning |
 //! |---|---|
-//! | `PUT` with a connection | Hold this. The caller keeps the socket open, and learns by it when it must tell the next `hold` |
+//! | `PUT` with a connection | Hold this. The caller keeps the socket open, and resends to the next `hold` when it closes |
 //! | `GET` | The answer is `PUT` with the connection. Without one, the socket is closed |
 
 use crate::pulse::Pulse;
@@ -25,10 +25,10 @@ use std::time::{Duration, Instant};
 const PUT: u8 = b'P';
 const GET: u8 = b'G';
 const SOCKET: &str = "hold.sock";
-/// Either end waits this long for the other.
+/// Send and receive timeout on both ends of the socket.
 const PATIENCE: Duration = Duration::from_secs(1);
 const LOOK_EVERY: Timespec = Timespec { tv_sec: 0, tv_nsec: 250_000_000 };
-/// After this time without a keeper, its workers are dead, and their requests are queued again.
+/// After a mount has had no keeper for this long, its workers are dead, and their requests are requeued.
 const RESEND_AFTER: Duration = Duration::from_secs(1);
 const CALLERS_MAX: i32 = 1024;
 
@@ -72,7 +72,8 @@ impl Held {
         }
     }
 
-    /// Returns whether the connection is still of use.
+    /// While the mount has no keeper, requeues its requests, and finally ends it. Returns whether to keep the
+    /// connection.
     fn tend(&mut self, give_up_after: Duration) -> bool {
         if self.connection.has_ended() || self.record.has_ended() {
             return false;
@@ -104,10 +105,11 @@ fn serve(args: &Args, is_terminated: impl Fn() -> bool) -> io::Result<()> {
     }
     let (mut listener, mut own) = (hold.listen()?, hold.inode());
     pulse.start()?;
-    // A mount without a keeper would end with this process, unless a successor has it.
+    // After SIGTERM, keep running while a mount has no keeper and no successor has taken over: that mount
+    // would die with this process.
     while !is_terminated() || hold.inode() == own && held.values().any(|held| !held.record.is_owned()) {
         pulse.beat("");
-        // The successor has ended, as when its upgrade is undone.
+        // Take the socket back if the successor has exited, as after a rollback.
         if hold.inode() != own && hold.connect().is_err_and(|error| error.kind() != io::ErrorKind::WouldBlock)
         {
             (listener, own) = (hold.listen()?, hold.inode());
@@ -120,7 +122,7 @@ fn serve(args: &Args, is_terminated: impl Fn() -> bool) -> io::Result<()> {
         }
         let useless = held.extract_if(.., |_, held| !held.tend(Duration::from_secs(args.give_up_after)));
         for (_, Held { record, connection, .. }) in useless {
-            // An owner does that itself.
+            // If the mount has a keeper, that keeper fails the waiting requests.
             if !record.is_owned()
                 && let Err(error) = connection.abandon()
             {
@@ -159,7 +161,7 @@ fn socket() -> io::Result<OwnedFd> {
     Ok(socket)
 }
 
-/// The way to the `hold` of this node.
+/// A client of this node's `hold` process.
 #[derive(Clone)]
 pub struct Hold(PathBuf);
 
@@ -172,7 +174,7 @@ impl Hold {
         std::fs::metadata(&self.0).ok().map(|socket| socket.ino())
     }
 
-    /// Replaces the socket in one step.
+    /// Binds a new socket, and atomically renames it over the old one.
     fn listen(&self) -> io::Result<OwnedFd> {
         let (listener, new) = (socket()?, self.0.with_extension(format!("{:08x}", rand::random::<u32>())));
         rustix::net::bind(&listener, &SocketAddrUnix::new(&new)?)?;
@@ -195,7 +197,7 @@ impl Hold {
     }
 }
 
-/// A connection that each `hold` of this node shall have.
+/// A connection that is sent to this node's `hold` process, and again to each successor.
 pub struct Deposit {
     connection: Connection,
     link: Option<Link>,
@@ -206,7 +208,7 @@ impl Deposit {
         Deposit { connection, link: None }
     }
 
-    /// Gives it to the `hold` that runs now, unless that has it.
+    /// Sends the connection to the current `hold` process, unless that process already has it.
     pub fn renew(&mut self, hold: &Hold, record: &Record) {
         let is_open = |link: &mut Link| {
             poll(&mut [PollFd::new(link, PollFlags::IN)], Some(&Timespec::default())) == Ok(0)

@@ -57,7 +57,7 @@ fn main() -> ExitCode {
     // Each mount takes several descriptors, and container runtimes may set a soft limit of 1,024.
     let limit = getrlimit(Resource::Nofile);
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
-    // A thread that has panicked may have been a keeper. The next process takes its mount over.
+    // Exit on any panic: the thread may have been a keeper, whose mount the next process then takes over.
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         report(panic);
@@ -98,7 +98,7 @@ async fn terminated() {
     signal(SignalKind::terminate()).expect("SIGTERM can be caught").recv().await;
 }
 
-/// The first process of a container ignores signals for which it has no handler.
+/// Runs a role until SIGTERM. PID 1 of a container ignores signals for which it has no handler.
 async fn until_terminated(role: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
     tokio::select! {
         done = role => done,

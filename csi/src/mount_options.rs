@@ -1,4 +1,4 @@
-//! The `mountOptions` that a StorageClass or PersistentVolume may have. A privileged process gets them, so the list is closed.
+//! The `mountOptions` that a StorageClass or PersistentVolume may have. A privileged process gets them, so only listed options are allowed.
 
 use anyhow::{bail, ensure};
 
@@ -24,7 +24,7 @@ const NUMBERS: [(&str, u32, u32); 3] = [("wait", 20, 86_400), ("threads", 1, 64)
 /// Seconds for which calls wait for servers, unless `wait` says otherwise.
 pub const WAIT_DEFAULT: u32 = 600;
 
-/// Options that were checked.
+/// Mount options that were validated against the allowlist.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct MountOptions(Vec<String>);
 

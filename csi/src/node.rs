@@ -77,7 +77,7 @@ pub async fn run(args: Args, terminated: impl Future<Output = ()>) -> anyhow::Re
     tracing::info!("taking over the mounts of this node, which needs `hold` and their masters");
     let (mut terminated, mut pause) = (std::pin::pin!(terminated), Duration::ZERO);
     while tokio::time::timeout(pause, &mut terminated).await.is_err() {
-        // The workers would end with this process, so it goes on after an error.
+        // Keep running after an error, since the workers would die with this process.
         let error = take_over(&mut pulse).await.err().map(|error| format!("{error:#}"));
         error.iter().for_each(|error| tracing::error!("{error}; trying again"));
         pulse.beat(error.as_deref().unwrap_or_default());

@@ -6,14 +6,14 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use serde::{Deserialize, Serialize};
 
-/// The entry of the Secret. Volumes for many nodes have none.
+/// The Secret's key for the assignment. Volumes for many nodes have none.
 pub const ENTRY: &str = "one-node.json";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Assignment {
     /// The node that has, or last had, the volume; empty if none had it.
     pub node: String,
-    /// Whether pods may start there. The controller clears this before it looks for the node's pods, so that none starts unseen.
+    /// Whether pods may start on that node. The controller clears this before it looks for the node's pods, so that none starts unseen.
     pub is_open: bool,
     /// Whether pods that only read may run anywhere, since the volume also has `ReadOnlyMany`.
     pub admits_readers: bool,
@@ -34,7 +34,7 @@ impl Assignment {
         secret.data.get_or_insert_default().insert(ENTRY.into(), ByteString(text));
     }
 
-    /// Why a pod on this node has to wait, if it has.
+    /// The reason why a pod on this node may not use the volume yet, if any.
     pub fn objection(&self, node: &str, only_reads: bool) -> Option<String> {
         let other = &self.node;
         match self.is_open && other == node || self.admits_readers && only_reads {

@@ -1,5 +1,6 @@
-//! How the kubelet's probes see that `node` and `hold` are at work, without a port that other pods could reach. The main loop of
-//! each writes a file again and again. That exists once the process has started, and has the loop's last error, if any.
+//! A heartbeat file, by which the kubelet's probes check `node` and `hold` without a port that other pods
+//! could reach. The main loop rewrites the file periodically. The file exists once the process has started,
+//! and contains the loop's last error, if any.
 
 use anyhow::{Context, ensure};
 use std::io;
@@ -8,26 +9,26 @@ use std::time::{Duration, Instant};
 
 const BEAT_EVERY: Duration = Duration::from_secs(5);
 
-/// The writer of such a file.
+/// The writer of the heartbeat file.
 pub struct Pulse {
     path: PathBuf,
-    /// When it was last written, and its text.
+    /// When the file was last written, and its text.
     last: Option<(Instant, String)>,
 }
 
 impl Pulse {
     pub fn new(path: PathBuf) -> Pulse {
-        // An earlier container of this pod may have left it.
+        // An earlier container of this pod may have left the file.
         let _ = std::fs::remove_file(&path);
         Pulse { path, last: None }
     }
 
-    /// Says that the process has started.
+    /// Creates the heartbeat file, which signals that the process has started.
     pub fn start(&mut self) -> io::Result<()> {
         if self.last.is_some() { Ok(()) } else { self.write("") }
     }
 
-    /// Says that the loop has made another turn, if the process has started. `error` is empty after a success.
+    /// Records an iteration of the main loop, once the process has started. `error` is empty after a success.
     pub fn beat(&mut self, error: &str) {
         if self.last.as_ref().is_some_and(|(at, text)| at.elapsed() >= BEAT_EVERY || text != error)
             && let Err(error) = self.write(error)

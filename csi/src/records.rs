@@ -9,7 +9,7 @@
 //! | `held` | Each other process that has a copy of the connection has a shared lock on it |
 //! | `pinned` | If it exists, the kernel lets no other keeper take the mount over, so none waits for that |
 //! | `sole` | The target path of the last pod that got the volume as `ReadWriteOncePod` |
-//! | `retired` | If it exists, the volume was unstaged or mounted anew. The directory goes when no keeper owns it |
+//! | `retired` | If it exists, the volume was unstaged or mounted again. The directory goes when no keeper owns it |
 //! | `ended` | If it exists, nobody can serve the mount any more |
 
 use crate::credential;
@@ -34,12 +34,12 @@ pub struct Settings {
     pub volume: String,
     /// The staging path.
     pub point: PathBuf,
-    /// The directory of the cluster, unless it is the one that the credential names.
+    /// The cluster directory to mount; `None` for the directory that the credential names.
     pub root: Option<String>,
     pub options: MountOptions,
 }
 
-/// A lock, until this is dropped.
+/// A file lock that is released on drop.
 pub struct Lock(#[expect(dead_code, reason = "it only has to stay open")] File);
 
 impl Lock {
@@ -62,7 +62,6 @@ pub fn private_directory(path: PathBuf) -> io::Result<PathBuf> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(&path).map(|()| path)
 }
 
-/// The records of all mounts.
 #[derive(Clone)]
 pub struct Records(PathBuf);
 
@@ -92,7 +91,7 @@ impl Records {
         Ok(all.filter(|(_, settings)| settings.point == point).collect())
     }
 
-    /// Adds a record, which others see only when it is complete and has its owner.
+    /// Adds a record, which other processes see only when it is complete and has its owner.
     pub fn add(&self, settings: &Settings, credential: &str) -> io::Result<(Record, Lock)> {
         let new = tempfile::Builder::new().prefix(".new").tempdir_in(&self.0)?;
         fs::write(new.path().join(SETTINGS), serde_json::to_vec(settings)?)?;
@@ -106,7 +105,6 @@ impl Records {
     }
 }
 
-/// The record of one mount.
 #[derive(Clone)]
 pub struct Record {
     key: String,
@@ -114,7 +112,7 @@ pub struct Record {
 }
 
 impl Record {
-    /// It is never used again, and tables of mounts show it as the source.
+    /// The mount's unique key, which `mountinfo` shows as its source.
     pub fn key(&self) -> &str {
         &self.key
     }
@@ -135,7 +133,7 @@ impl Record {
         Lock::is_held(&self.dir.join(OWNER))
     }
 
-    /// Keeps anybody from becoming the owner, if there is none.
+    /// Prevents any keeper from becoming the owner. `None` if the mount has an owner.
     pub fn keep_vacant(&self) -> Option<Lock> {
         Lock::shared(&self.dir.join(OWNER))
     }
@@ -144,17 +142,17 @@ impl Record {
         Lock::shared(&self.dir.join(WANTED))
     }
 
-    /// Only the owner may ask.
+    /// Whether another keeper is ready to take over. Only the owner may call this.
     pub fn is_wanted(&self) -> bool {
         self.is_shared(WANTED)
     }
 
-    /// Says that the caller has a copy of the connection.
+    /// Takes the shared lock which shows that the caller has a copy of the connection.
     pub fn hold(&self) -> Option<Lock> {
         File::open(self.dir.join(HELD)).ok().filter(|file| file.lock_shared().is_ok()).map(Lock)
     }
 
-    /// Whether no living process has the connection. A keeper has `held` from before it becomes the owner.
+    /// Whether no living process has the connection. A keeper locks `held` before it becomes the owner.
     pub fn is_lost(&self) -> bool {
         self.keep_vacant().is_some_and(|_vacant| !self.is_shared(HELD))
     }
@@ -192,7 +190,7 @@ impl Record {
         self.mark(ENDED)
     }
 
-    /// Also true if the record is gone.
+    /// Whether the mount is marked as ended, or its record is gone.
     pub fn has_ended(&self) -> bool {
         self.dir.join(ENDED).exists() || matches!(self.dir.try_exists(), Ok(false))
     }
@@ -209,7 +207,8 @@ impl Record {
         if self.is_retired()
             && let Some(_vacant) = self.keep_vacant()
         {
-            // Others must not see a part of it. If this fails, the next call tries again.
+            // Rename first, so that no process sees a half-deleted record. If this fails, the next call
+            // retries.
             let gone = self.dir.with_extension("gone");
             let _ = fs::rename(&self.dir, &gone).and_then(|()| fs::remove_dir_all(gone));
         }

@@ -19,9 +19,8 @@ pub type Reply = BoxFuture<'static, Response>;
 /// Pause after an error of a socket, such as a lack of descriptors.
 const AGAIN: Duration = Duration::from_millis(100);
 
-/// The calls of one role.
+/// The gRPC methods of one role of the driver.
 pub trait Service: Send + Sync + 'static {
-    /// The name of the driver.
     fn driver(&self) -> &str;
 
     /// What `GetPluginCapabilities` lists.
@@ -31,7 +30,7 @@ pub trait Service: Send + Sync + 'static {
     fn call(self: Arc<Self>, method: &str, request: Request) -> Reply;
 }
 
-/// Gives each connection a task.
+/// Accepts connections, and spawns a task for each.
 pub async fn accept<F: Future<Output: Send> + Send + 'static>(
     listener: UnixListener,
     serve: impl Fn(UnixStream) -> F,
@@ -71,7 +70,8 @@ fn route(service: Arc<impl Service>, request: Request) -> Reply {
     }
 }
 
-/// Reads the request first, since some clients take an earlier answer for a broken stream.
+/// Replies `Unimplemented`. Reads the request first, since some clients take an early reply for a broken
+/// stream.
 pub fn unknown(request: Request) -> Reply {
     let status = Status::unimplemented(format!("this role has no call {}", request.uri().path()));
     unary(request, async |_: Empty| Err::<Empty, _>(status))

@@ -21,7 +21,7 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::time::{sleep, timeout};
 
 const AGAIN: Duration = Duration::from_secs(1);
-/// A master that takes longer counts as down.
+/// A master that takes longer to reply counts as down.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(3);
 const HTTP_PORT: u16 = 7200;
 /// A master that belongs to no cluster says so by accepting connections here.
@@ -99,7 +99,7 @@ pub async fn run(step: Step) -> anyhow::Result<()> {
         }
         sleep(AGAIN).await;
     }
-    // An administrator may have restored the master meanwhile.
+    // Write the configuration again: an administrator may have restored the master meanwhile.
     prepare.write_config()
 }
 
@@ -158,7 +158,7 @@ impl Prepare {
         let Some((listen, admin_secret)) = self.listen().zip(self.admin_secret.as_ref()) else {
             return if has_certificate { Ok(()) } else { self.join(secrets).await };
         };
-        // The name can still lead to the last pod's address.
+        // The DNS name can still resolve to the previous pod's address.
         UdpSocket::bind(listen).await.with_context(|| format!("{listen} does not lead to this pod yet"))?;
         match has_certificate {
             true if self.dir.join("identity").exists() => {}
@@ -211,7 +211,7 @@ impl Prepare {
             .stderr(Stdio::piped())
             .spawn()
             .context("run cairn")?;
-        // If it does not read the token, its status says why.
+        // If the child does not read the token, its exit status says why.
         let _ = child.stdin.take().expect("it is piped").write_all(token.unwrap_or_default()).await;
         let output = child.wait_with_output().await?;
         ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());
@@ -219,7 +219,7 @@ impl Prepare {
         Ok(())
     }
 
-    /// Moves the file that founding has left into its Secret.
+    /// Moves the administrator's credential file, created when the cluster was founded, into its Secret.
     async fn publish_administrator(&self, secrets: &Api<Secret>, name: &str) -> anyhow::Result<()> {
         let path = self.dir.join("admin.toml");
         if !path.exists() {

@@ -1,11 +1,11 @@
-//! Reads directories for the kernel, which can continue from each position that it was told. Names may be as
+//! Reads directories for the kernel, which can resume at any position that it was given. Names may be as
 //! old as the listing, as POSIX allows. Attributes may not, since the kernel treats them like those of a
 //! lookup. So they are requested when the kernel asks for them.
 //!
 //! The first request gets all names of a small directory, and the listing keeps them. So a program that renames the
 //! entries while it reads them meets each one once, as on a local disk.
 //!
-//! The journal has the names at which the kernel can continue. After a crash, an error would not do: the shell and git take it
+//! The journal has the names at which the kernel can continue. After a crash, returning an error instead is not an option: the shell and git take it
 //! for the end of the directory.
 //!
 //! This module may import `pending`, `kernel` and `journal`.
@@ -22,9 +22,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, MutexGuard};
 use tokio::sync::Mutex;
 
-/// A name is remembered after each so many entries, to continue from there.
+/// A name is saved as a seek point at this interval, in entries.
 const MARK_EVERY: u64 = 1024;
-/// Number of entries that are expected to fit into the first answer with attributes.
+/// Number of entries that are expected to fit into the first `readdirplus` reply.
 const FITS: u32 = 128;
 /// Number of entries that are requested first. No more fit into the 32 KiB that the C library reads at a time.
 const FIRST_ENTRIES: u32 = 32 * 1024 / 24;
@@ -56,7 +56,7 @@ impl Directories {
         self.listings().insert(handle, self.listing(handle, directory, state));
     }
 
-    /// A handle of a worker that has crashed is unknown if no entry was read through it.
+    /// The listing of a handle. Creates it if the handle was opened by a crashed worker and never read.
     pub fn get(&self, handle: FileHandle, directory: FileId) -> Arc<Listing> {
         self.listings()
             .entry(handle)
@@ -68,17 +68,18 @@ impl Directories {
         self.listings().remove(&handle);
     }
 
-    /// Leaves the positions in the journal, for the next worker. To count anew would skip names while a program removes them.
+    /// Saves the directory positions in the journal for the next worker. Recounting the entries would skip
+    /// names while a program removes them.
     pub fn hand_over(&self) {
         let journal = &self.journal;
         for (handle, listing) in self.listings().iter() {
-            // Only a request of a program that was killed can still use it.
+            // Only the request of a killed program can still hold this lock.
             let Ok(state) = listing.state.try_lock() else { continue };
             let (handle, directory, page) = (handle.0, listing.directory.0, &state.page);
             for (position, name) in &state.marks {
                 std::mem::forget(journal.add(Kind::Position, &[handle, *position], name));
             }
-            // Of kept entries, only names, inodes and kinds are used.
+            // Omit symlink targets: only the names, inodes and kinds of saved entries are used.
             let entry = |entry: &DirEntry| Entry {
                 name: entry.name.clone(),
                 attr: Attr { target: vec![], ..entry.known.attr.clone() },
@@ -92,7 +93,7 @@ impl Directories {
         }
     }
 
-    /// Continues with the positions that the last worker has left.
+    /// Restores the directory positions that the previous worker has saved.
     pub fn resume(&self, inherited: &mut Inherited) {
         let mut states: HashMap<u64, (FileId, State)> = HashMap::new();
         for (record, [handle, directory, first], names) in inherited.take(Kind::Listed) {
@@ -130,14 +131,14 @@ pub struct Listing {
 }
 
 struct State {
-    /// The entries requested last.
+    /// The most recently fetched entries.
     page: Arc<Page>,
-    /// The name before some of the positions that were reached. A position is the number of entries before
-    /// it.
+    /// Seek points: for some positions, the name of the preceding entry. A position is the number of entries
+    /// before it.
     marks: BTreeMap<u64, Vec<u8>>,
     /// The names of the page in the journal. A crash can leave those of two pages.
     records: Vec<Record>,
-    /// Number of entries with attributes that fitted into the last answer, or might have.
+    /// Estimate of how many entries fit into a `readdirplus` reply, based on the previous reply.
     fits: u32,
 }
 
@@ -174,7 +175,7 @@ impl Page {
     }
 }
 
-/// Entries from a position on.
+/// The entries of a page from a given position to its end.
 pub struct Rest {
     page: Arc<Page>,
     skip: usize,
@@ -229,7 +230,7 @@ impl Listing {
         Ok(state.rest(position).iter().take(fits as usize).map(entry).collect())
     }
 
-    /// The same without a request for attributes: none are current.
+    /// Like `entries`, but fetches no attributes, so all are marked as not current.
     pub async fn entries_as_listed(&self, position: u64) -> Outcome<Vec<(u64, DirEntry, bool)>> {
         let rest = self.names(position).await?;
         Ok(rest
@@ -308,7 +309,7 @@ impl State {
         State { page: Arc::new(Page::before_all()), marks: BTreeMap::new(), records: vec![], fits: FITS }
     }
 
-    /// Whether the position is the end of the directory, where the last entries ended.
+    /// Whether the last fetched page ends the directory at this position.
     fn ends_at(&self, position: u64) -> bool {
         position > 0 && position == self.page.end() && !self.page.more
     }

@@ -49,15 +49,15 @@ const CAPABILITY: &[u8] = b"security.capability";
 /// Extended attributes that are supported, besides access control lists.
 const XATTRS: [&[u8]; 3] = [b"user.", b"trusted.", b"security."];
 
-/// An attribute that no inode has. The answer comes when the masters have all changes of this mount. Unlike `fsync`, the
-/// question needs no master if there are none.
+/// A virtual extended attribute. Reading it blocks until the masters have all changes of this mount. Unlike
+/// `fsync`, it needs no master if nothing is pending.
 pub const SYNC_XATTR: &str = "system.cairn.sync";
 
-/// If the masters are silent for this long, the mounted directory has its last known attributes, and the file system its
-/// last known space. Otherwise umount(8) would wait for the masters, too.
+/// After this timeout, `getattr` of the mounted directory and `statfs` return their last known results.
+/// Otherwise umount(8) would block on unreachable masters.
 const ROOT_WAIT: Duration = Duration::from_secs(5);
 
-/// Takes the kernel's requests.
+/// Dispatches the kernel's FUSE requests to `Mount`.
 pub struct Dispatcher {
     mount: Arc<Mount>,
     view: Arc<KernelView>,
@@ -70,13 +70,13 @@ pub struct Dispatcher {
     admission: Arc<Admission>,
 }
 
-/// The user of a program; none for root, who may remove other users' files. If the kernel does not say (only
-/// on idmapped mounts, which this file system does not request), a user who owns nothing.
+/// The caller's uid, or `None` for root, who may remove other users' files. If the kernel sends no uid (only
+/// on idmapped mounts, which are not enabled), a uid that owns nothing.
 fn user(req: &Request) -> Option<u32> {
     Some(req.uid().unwrap_or(u32::MAX)).filter(|uid| *uid != 0)
 }
 
-/// Whether a program may write to a file without removing its set-id bits. The kernel tells this for writes
+/// Whether a program may write to a file without removing its set-id bits. The kernel reports this for writes
 /// and truncations. For other requests, root counts as having `CAP_FSETID`, and nobody else.
 fn keeps_set_ids(req: &Request) -> bool {
     req.uid() == Some(0)
@@ -91,7 +91,8 @@ fn set_time(time: Option<TimeOrNow>) -> Option<SetTime> {
     }
 }
 
-/// What becomes of a request if its worker ends before the answer. A write that appends is not repeated, either.
+/// How a request is treated if its worker dies before the reply. `write` overrides this for appends, which
+/// are never repeated.
 fn repeat_of(op: Op) -> Repeat {
     use Op::*;
     match op {
@@ -113,7 +114,7 @@ fn reply_xattr(reply: ReplyXattr, size: u32, value: &[u8]) {
 }
 
 impl Dispatcher {
-    /// Must be called within a runtime, which carries out what has to wait.
+    /// Must be called within a tokio runtime, which then runs the operations that have to wait.
     pub fn new(
         mount: Arc<Mount>,
         admission: Arc<Admission>,
@@ -126,7 +127,7 @@ impl Dispatcher {
         Ok(Dispatcher { mount, view, runtime, reads, requests, identity, settings, interrupts, admission })
     }
 
-    /// Begins to answer a request, and to measure it. Returns `None` if it was refused.
+    /// Admits a request and starts its timer. Returns `None` if it was refused with `EIO`.
     fn call<R: Reply>(&self, req: &Request, op: Op, reply: R) -> Option<(Call<'_>, R)> {
         self.call_as(req, (op, repeat_of(op)), reply)
     }
@@ -138,7 +139,7 @@ impl Dispatcher {
         reply: R,
     ) -> Option<(Call<'_>, R)> {
         if Handle::try_current().is_err() {
-            // The threads that take requests belong to the runtime from then on: an answer may begin tasks.
+            // Enter the runtime for the rest of this FUSE thread's life, since a reply may spawn tasks.
             std::mem::forget(self.runtime.enter());
         }
         if !matches!(op, Op::Getattr | Op::Releasedir) {
@@ -180,7 +181,7 @@ impl Dispatcher {
         }
         let (mount, unlocked) = (self.mount.clone(), unlock(self.mount.clone()));
         let locked = self.interrupts.watch(req.request_id().0, async move { mount.lock(wanted).await });
-        // A program that has ended must not hold the lock.
+        // If the program is killed while it waits, release the lock as soon as it is granted.
         let locked = call.caller.finish(locked, |()| drop(tokio::spawn(unlocked)));
         call.answer(reply, locked, |reply, _, ()| reply.ok());
     }
@@ -227,7 +228,7 @@ impl Filesystem for Dispatcher {
         if let Some(stat) = self.mount.known_attr(id, req.pid()) {
             return self.view.reply_attr(reply, &stat);
         }
-        // The kernel names a handle if it needs the end of the file to read, write or seek.
+        // The kernel passes a handle if it needs the end of the file to read, write or seek.
         let caller = call.caller;
         let wants_length = async move { fh.is_some() || caller.calls_stat().await };
         let found = call.run(async move |mount| mount.stat_for_kernel(id, wants_length).await);
@@ -376,7 +377,8 @@ impl Filesystem for Dispatcher {
         let Some((call, reply)) = self.call(req, Op::Link, reply) else { return };
         let (id, place) = (self.view.id(ino), self.place(newparent, newname));
         let (request, age) = (EntryRequest::new(place.clone(), call.caller), Age::Fresh(boot_time()));
-        // The kernel would keep attributes from here although others have changed them since.
+        // Use a TTL of zero: the kernel would cache these attributes even if another client has changed them
+        // since.
         let stat =
             call.run(async move |mount| Ok(KernelAttr::exact(mount.link(id, place).await?, 0).aged(age)));
         call.answer(reply, stat, move |reply, view, stat| view.reply_entry(reply, &request, &stat));
@@ -431,7 +433,7 @@ impl Filesystem for Dispatcher {
         if let Err(e) = self.check_handle(ino, fh) {
             return reply.error(e);
         }
-        // The kernel names a lock owner only if the data goes straight to a program.
+        // The kernel passes a lock owner only for direct I/O, so a read without one fills the page cache.
         if lock_owner.is_none() {
             let range = offset..offset.saturating_add(size.into());
             self.view.inodes().view(id, |view| view.begin_fill(boot_time(), range, req.pid()));
@@ -462,7 +464,7 @@ impl Filesystem for Dispatcher {
             handle: fh,
             offset,
             flags: flags.0,
-            // The kernel names a lock owner only if the data comes straight from a program.
+            // The kernel passes a lock owner only for writes that bypass the page cache.
             path: if lock_owner.is_some() { WritePath::Direct } else { WritePath::Buffered },
             is_write_back: write_flags.contains(WriteFlags::FUSE_WRITE_CACHE),
             has_right: !write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),

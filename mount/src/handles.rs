@@ -1,4 +1,4 @@
-//! `Handles` owns the open files, each shared by all handles of its inode, their first reads, and what they have lost. It
+//! `Handles` owns the open files, each shared by all handles of its inode, their prefetched data, and their unreported errors. It
 //! changes no names, and imports only `kernel` and `journal`.
 
 pub(crate) mod early_reads;
@@ -20,54 +20,54 @@ use std::sync::atomic::{AtomicI32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use unsaved::UnsavedMark;
 
-/// Bound of `Handles::data_votes`: after this many new files of the other kind, the prediction changes.
+/// Bound of `Handles::data_votes`: the prediction flips after this many new files contradict it.
 const VOTES_MAX: i32 = 4;
 
-/// All open files.
 pub struct Handles {
     journal: Arc<Journal>,
     files: Mutex<HashMap<FileId, Open>>,
-    /// How many handles are lost. It is mostly 0, and then `check` need not take the lock.
+    /// Number of handles that have lost data or a lock. Usually 0, which lets `check` skip the mutex.
     lost: AtomicUsize,
     losses: Losses,
     early_reads: EarlyReads,
     small_files: SmallFiles,
-    /// How many more of the last new files got data than stayed empty.
+    /// Saturating counter: goes up for each new file that got data, and down for each that stayed empty.
     data_votes: AtomicI32,
 }
 
 struct Handle {
     record: Record,
-    /// The errors of writes that it knows.
+    /// The write errors that this handle has already reported, or that predate it.
     known_errors: KnownErrors,
-    /// What its program has lost. Nothing more may be done through it then: a further write would leave a hole, or not be
-    /// under the lock.
+    /// Set if the handle has lost data or a lock. All further calls fail: a write would leave a hole, or run
+    /// without the lock.
     lost: Option<Lost>,
-    /// Whether a descriptor of it was closed with an error. If that was the last one, the kernel is about to release it.
+    /// Whether a descriptor of this handle was closed with an error. If it was the last descriptor, the
+    /// kernel is about to release the handle.
     is_closing: bool,
 }
 
 /// Why a handle fails.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lost {
-    /// It keeps no other program from the file: it has lost a lock, or has only read data that is lost.
+    /// The handle has lost a lock, or has only read data that is lost. Other programs can still use the file.
     Lock = 1,
     Data = 2,
-    /// It was opened beside a program that has lost data.
+    /// The handle was opened while a program that had lost data was still using the file.
     Beside = 3,
 }
 
 /// The handles of a file that fail because of lost data.
 #[derive(Clone, Copy)]
 pub struct LostHandles {
-    /// Whether one of them was open when the data was lost.
+    /// Whether one of these handles was open when the data was lost.
     pub has_original: bool,
-    /// Whether all of them may be released in a moment.
+    /// Whether all these handles are being closed, and may be released in a moment.
     pub are_closing: bool,
 }
 
 impl Handle {
-    /// `count` is the number of lost handles.
+    /// Marks the handle as failed, and updates `count`, the number of failed handles.
     fn lose(&mut self, what: Lost, count: &AtomicUsize) {
         if self.lost.is_none() {
             count.fetch_add(1, Ordering::Release);
@@ -85,11 +85,12 @@ struct Open {
     unsaved: Arc<UnsavedMark>,
     /// Whether the mount itself needs the file.
     is_pinned: bool,
-    /// Whether the first handle created the file.
+    /// Whether the file was created by opening its first handle.
     is_new: bool,
-    /// Whether a program has created or emptied it, and its last chunk has to be sealed when nobody needs it any more.
+    /// Whether to seal the last chunk after the last close, because a program has created or emptied the
+    /// file.
     must_seal: bool,
-    /// Whether it has had a handle that allows changes through a mapping.
+    /// Whether the file has had an `O_RDWR` handle, which allows writes through `mmap`.
     can_be_mapped: bool,
 }
 
@@ -128,8 +129,7 @@ fn access_mode(handle: FileHandle) -> i32 {
     handle.0 as i32 & libc::O_ACCMODE
 }
 
-/// The handle that a request opens. Its lowest two bits are the access mode. The kernel never uses the id of a request for
-/// another one, so no worker gives the same handle out twice.
+/// The handle that a request opens. Its lowest two bits are the access mode. The kernel never reuses a request id, so no worker gives the same handle out twice.
 pub fn new_handle(request: u64, flags: i32) -> FileHandle {
     FileHandle(4 * request + (flags & libc::O_ACCMODE) as u64)
 }
@@ -151,12 +151,13 @@ impl Handles {
         self.files.lock().expect("never poisoned")
     }
 
-    /// These handles of a file fail until they are closed, for example because they have lost a lock.
+    /// Makes the selected handles of a file fail until they are closed, for example because they have lost a
+    /// lock.
     pub fn lose(&self, file: FileId, is_lost: impl Fn(u64) -> bool) {
         self.mark_lost(file, Lost::Lock, is_lost);
     }
 
-    /// The same for any reason.
+    /// Makes the selected handles of a file fail for the given reason.
     pub fn mark_lost(&self, file: FileId, what: Lost, is_lost: impl Fn(u64) -> bool) {
         for (number, handle) in self.table().get_mut(&file).into_iter().flat_map(|open| &mut open.handles) {
             if is_lost(*number) {
@@ -165,7 +166,7 @@ impl Handles {
         }
     }
 
-    /// Whether a file has a handle that is lost.
+    /// Whether a file has a handle that has lost data or a lock.
     pub fn has_lost(&self, file: FileId) -> bool {
         let has_any = |open: &Open| open.handles.values().any(|handle| handle.lost.is_some());
         self.lost.load(Ordering::Acquire) > 0 && self.table().get(&file).is_some_and(has_any)
@@ -184,7 +185,7 @@ impl Handles {
         })
     }
 
-    /// The close of a descriptor of a handle fails.
+    /// Records that `close` has returned an error for a descriptor of this handle.
     pub fn on_closing(&self, file: FileId, handle: u64) {
         if let Some(handle) = self.table().get_mut(&file).and_then(|open| open.handles.get_mut(&handle)) {
             handle.is_closing = true;
@@ -195,7 +196,7 @@ impl Handles {
         &self.losses
     }
 
-    /// Fails if a handle is lost.
+    /// Returns `EIO` if the handle has lost data or a lock.
     pub fn check(&self, file: FileId, handle: u64) -> Outcome<()> {
         let is_lost = || self.with_handle(file, handle, |handle| handle.lost.is_some()) == Some(true);
         if self.lost.load(Ordering::Acquire) > 0 && is_lost() { Err(Errno::EIO) } else { Ok(()) }
@@ -215,14 +216,15 @@ impl Handles {
         self.table().iter().find(|(_, open)| open.handles.contains_key(&handle)).map(|(file, _)| *file)
     }
 
-    /// An open file, and what the journal says of its unsaved changes.
+    /// An open file, and the journal's mark of its unflushed changes.
     pub fn unsaved(&self, file: FileId) -> Option<(Arc<OpenFile>, Arc<UnsavedMark>)> {
         self.table().get(&file).map(|open| (open.file.clone(), open.unsaved.clone()))
     }
 
-    /// The files of which the journal says that something is unsaved.
+    /// The files that the journal marks as having unflushed changes.
     pub fn unsaved_files(&self) -> Vec<FileId> {
-        // A mark is locked while others are asked, which may need the table.
+        // Release the table before locking a mark: `UnsavedMark::settle` holds the mark's lock during a
+        // callback that may need the table.
         let marks: Vec<_> = self.table().iter().map(|(file, open)| (*file, open.unsaved.clone())).collect();
         marks.into_iter().filter(|(_, mark)| mark.get() != Unsaved::Nothing).map(|(file, _)| file).collect()
     }
@@ -260,12 +262,12 @@ impl Handles {
         was_open.then(|| open.file.clone())
     }
 
-    /// The errors of writes that a handle knows.
+    /// The write errors that a handle need not report any more.
     pub fn known_errors(&self, file: FileId, handle: u64) -> KnownErrors {
         self.with_handle(file, handle, |handle| handle.known_errors).unwrap_or_default()
     }
 
-    /// A handle is new, or was told of an error: it knows the errors up to now.
+    /// Marks all write errors so far as seen by a handle, which is new or has just returned an error.
     pub fn mark_errors_known(&self, file: FileId, handle: u64) {
         if let Some(open) = self.table().get_mut(&file)
             && let Some(handle) = open.handles.get_mut(&handle)
@@ -288,7 +290,7 @@ impl Handles {
         }
     }
 
-    /// The mount does not need a file any more.
+    /// Undoes `pin`, and closes the file if it has no handles.
     pub fn unpin(&self, file: FileId) {
         let mut files = self.table();
         if let Some(open) = files.get_mut(&file) {
@@ -314,7 +316,7 @@ impl Handles {
         self.table().get(&file).is_some_and(|open| open.can_be_mapped)
     }
 
-    /// A program has truncated a file to the length 0.
+    /// Called after a program has truncated a file to length 0.
     pub fn on_emptied(&self, file: FileId) {
         let handles: Vec<u64> =
             self.table().get(&file).iter().flat_map(|open| open.handles.keys().copied()).collect();
@@ -326,7 +328,6 @@ impl Handles {
         self.data_votes.load(Ordering::Relaxed) > 0
     }
 
-    /// The file, if it is open.
     pub fn get(&self, file: FileId) -> Option<Arc<OpenFile>> {
         self.table().get(&file).map(|open| open.file.clone())
     }
@@ -364,7 +365,6 @@ impl Handles {
         }
     }
 
-    /// All open files.
     pub fn files(&self) -> Vec<FileId> {
         self.table().keys().copied().collect()
     }

@@ -5,8 +5,7 @@
 //! kernel gets the answer that depends on it.** A worker can be killed between any two stores, so a record appears, changes
 //! one of its words, or disappears by a single store.
 //!
-//! The file begins with `HEADER_BYTES` for the version and the origin of the mount; in their last two words, keepers name the
-//! worker that serves. Slots of eight words follow. The first word of a slot has the kind (8 bits), the length of the record in
+//! The file begins with `HEADER_BYTES` for the version and the origin of the mount; in their last two words, the keeper stores the identity of the serving worker. Slots of eight words follow. The first word of a slot has the kind (8 bits), the length of the record in
 //! bytes (24 bits), and the number of its next slot (32 bits). A record consists of words, and then a text.
 
 mod memory;
@@ -29,9 +28,9 @@ const LAST_WORKER_AT: u64 = HEADER_BYTES - 16;
 /// The journal grows by this many slots (1 MiB), and never shrinks.
 const SEGMENT_SLOTS: usize = 16 * 1024;
 const SEGMENT_BYTES: u64 = (SEGMENT_SLOTS * size_of::<Slot>()) as u64;
-/// What a slot holds of a record.
+/// Payload words per slot.
 const SLOT_WORDS: usize = 7;
-/// The kind of a slot that continues a record. It is free unless one leads there.
+/// The kind of a continuation slot. Such a slot is free unless a record's chain includes it.
 const CONTINUED: u64 = 1;
 
 /// What a record is about.
@@ -39,7 +38,7 @@ const CONTINUED: u64 = 1;
 /// | Kind | Words | Text |
 /// |---|---|---|
 /// | `Client` | The two halves of the id under which the worker changes metadata | |
-/// | `Inode` | File, answers, flags, length, mode without set-id bits, access control lists | |
+/// | `Inode` | File, lookup count, flags, length, mode without set-id bits, access control lists | |
 /// | `Name` | Directory, file | The name |
 /// | `Handle` | File, handle, why it fails (`Lost`) or 0, size of a chunk, an error that it has not returned yet | |
 /// | `Unsaved` | File, whether data or only a time is unsaved | |
@@ -50,7 +49,7 @@ const CONTINUED: u64 = 1;
 /// | `Delayed` | Whether write-behind has unsent or lost changes | |
 /// | `Position` | Handle of a directory, position | The name before it |
 /// | `Page` | Handle, directory, position of the first entry, whether more follow | Names and attributes, as on the wire |
-/// | `Loss` | File, error number, flags, id and time of start of a server that has not heard of it | |
+/// | `Loss` | File, error number, flags, id and time of start of a forking server that has missed the error | |
 /// | `Untold` | Handle, error number of a loss that it has to return | |
 /// | `Listed` | Handle, directory, position | The name before it and the names from there on, with zero bytes between them |
 /// | `Attributes` | Inode, type and mode and device, owner and group, length, three times | |
@@ -93,7 +92,7 @@ struct Slots {
 struct Head {
     kind: u64,
     bytes: usize,
-    /// 0 if there is none: the first slot is never used.
+    /// The record's next slot, or 0 at its end. Slot 0 is never used.
     next: u32,
 }
 
@@ -144,7 +143,7 @@ pub fn new_file() -> io::Result<File> {
     Ok(rustix::fs::memfd_create("cairn-journal", rustix::fs::MemfdFlags::CLOEXEC)?.into())
 }
 
-/// Names the process that is about to take the journal over.
+/// Stores the pid and start time of the worker that is about to take the journal over.
 pub fn set_last_worker(file: &File, identity: [u64; 2]) -> io::Result<()> {
     file.write_all_at(identity.map(u64::to_le_bytes).as_flattened(), LAST_WORKER_AT)
 }
@@ -156,7 +155,7 @@ pub fn last_worker(file: &File) -> Option<[u64; 2]> {
     Some(words.map(u64::from_le_bytes))
 }
 
-/// The words in a text.
+/// Decodes bytes as little-endian 64-bit words.
 pub fn words_of(text: &[u8]) -> impl Iterator<Item = u64> {
     text.as_chunks().0.iter().map(|word| u64::from_le_bytes(*word))
 }
@@ -170,7 +169,8 @@ impl Journal {
         self.slots.lock().expect("never poisoned")
     }
 
-    /// Writes what never changes. The first worker does that before the keeper gets the mount.
+    /// Writes the immutable header: the version and the encoded `Origin`. The first worker does this before
+    /// the keeper gets the mount.
     pub fn write_origin(&self, origin: &[u8]) -> io::Result<()> {
         let header = [&VERSION.to_le_bytes(), &(origin.len() as u64).to_le_bytes(), origin].concat();
         if header.len() as u64 > LAST_WORKER_AT {
@@ -196,7 +196,7 @@ impl Journal {
         self.file.read_exact_at(&mut origin, 16).map(|()| origin)
     }
 
-    /// Reads what earlier workers have left. None of them may run any more.
+    /// Loads the records of earlier workers, all of which must have exited.
     pub fn take_over(self: &Arc<Self>) -> io::Result<Inherited> {
         let mut slots = Slots::default();
         for _ in 0..self.file.metadata()?.len().saturating_sub(HEADER_BYTES) / SEGMENT_BYTES {
@@ -238,7 +238,7 @@ impl Journal {
         };
         let mut slots = self.slots();
         let (slots, mut next) = (slots.as_mut().expect("the journal was taken over"), 0);
-        // The first slot comes last, and makes the record appear.
+        // Write the first slot last: storing its head commits the record.
         for part in (0..bytes.div_ceil(8 * SLOT_WORDS)).rev() {
             let number = slots.take_free(&self.file);
             let slot = slots.get(number);
@@ -268,7 +268,7 @@ impl Journal {
     }
 }
 
-/// A fact in the journal, until this is dropped.
+/// An entry in the journal. Dropping this value deletes the entry.
 pub struct Record {
     journal: Arc<Journal>,
     first: &'static Slot,
@@ -304,7 +304,7 @@ pub struct Inherited(HashMap<u64, Vec<Left>>);
 type Left = (ManuallyDrop<Record>, Vec<u8>);
 
 impl Inherited {
-    /// The words of the records of a kind.
+    /// The first `N` words of each record of a kind, without taking the records.
     pub fn look<const N: usize>(&self, kind: Kind) -> Vec<[u64; N]> {
         self.0.get(&(kind as u64)).into_iter().flatten().map(|(_, bytes)| first_words(bytes)).collect()
     }
@@ -351,7 +351,7 @@ mod tests {
         assert!(names(&journal) == expected);
         assert_eq!(journal.file.metadata().unwrap().len(), length, "free slots are used again");
 
-        // A worker that fails before it has taken the records leaves them, and its own replace none.
+        // Records survive a worker that fails before taking them, and its new records overwrite none of them.
         let (next, inherited) = journal.after_crash();
         drop(inherited);
         let _others: Vec<_> = (0..50_000).map(|n| next.add(Kind::Begun, &[n], &[])).collect();

@@ -2,7 +2,7 @@
 //! has ended, and replaces one on request. It sends no request to the mount, or to a server. It imports only `link`, `kernel`
 //! and `journal`.
 //!
-//! At most one worker serves. The next one gets ready beside it, and takes over only when that one has ended. That also holds
+//! At most one worker serves. The next one gets ready beside it, and takes over only after the old worker has exited. That also holds
 //! if the two have different keepers (`custody`).
 
 pub(crate) mod alone;
@@ -28,24 +28,26 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 use vacancy::{Due, Vacancy};
 
-/// How often the keeper looks at its workers: usually, and while one of them is ending. Nothing tells it of a worker that is stuck.
+/// Interval at which the keeper polls its workers. No event reports a stuck worker.
 const LOOK_EVERY: (Duration, Duration) = (Duration::from_millis(200), Duration::from_millis(1));
-/// How often it tries to get the mount of another keeper, whose hand-over can take long.
+/// Interval between attempts to acquire the mount from another keeper, whose hand-over can take long.
 const ACQUIRE_EVERY: Duration = Duration::from_millis(20);
 /// A restart fails if the new worker is not ready within this time.
 const READY_WITHIN: Duration = Duration::from_secs(10);
-/// It also fails if that worker does not serve within this time. The old one refuses earlier, unless it hangs.
+/// A restart fails if the new worker is not serving within this time. The old worker refuses the hand-over
+/// sooner, unless it hangs.
 const RESTARTED_WITHIN: Duration = Duration::from_secs(75);
-/// Crashes count for this long. After so many, resent requests are refused, and after so many the mount ends.
+/// Window in which crashes are counted. At the first threshold below, resent requests are refused; at the
+/// second, the mount ends.
 const CRASHES_COUNT_FOR: Duration = Duration::from_secs(60);
 const CRASHES_TO_REFUSE: usize = 2;
 const CRASHES_TO_END: usize = 5;
 
-/// What a keeper is to do.
+/// The configuration of a keeper.
 pub struct Plan {
     /// The mount point: an absolute path without links.
     pub point: PathBuf,
-    /// The program of its workers.
+    /// The executable that the workers run.
     pub program: PathBuf,
     /// The command line of a worker, beginning with its name.
     pub arguments: Vec<OsString>,
@@ -77,16 +79,16 @@ struct Restart {
 
 /// Whether a keeper may let a worker serve.
 enum Tenure {
-    /// No: another keeper may still have the mount.
+    /// Another keeper may still own the mount.
     Awaited,
-    /// Not before the last worker of the earlier keeper has ended.
+    /// The mount is acquired, but the previous keeper's last worker must exit first.
     Inherited(Option<ForeignWorker>),
     Own,
 }
 
 struct Keeper<'a> {
     plan: Plan,
-    /// For the workers that take the mount over.
+    /// Changes to the environment of workers that take the mount over.
     environment: environment::Changes,
     custody: &'a mut dyn Custody,
     tenure: Tenure,
@@ -99,7 +101,7 @@ struct Keeper<'a> {
     proven: File,
     serving: Option<WorkerProcess>,
     next: Option<Next>,
-    /// Workers that are of no more use, until they have ended.
+    /// Retired workers that have not exited yet.
     former: Vec<WorkerProcess>,
     restart: Option<Restart>,
     vacancy: Option<Vacancy>,
@@ -110,12 +112,13 @@ struct Keeper<'a> {
     is_stopping: bool,
 }
 
-/// Keeps a mount until it ends, or until `custody` wishes to leave it to another keeper. With a `connection`, this continues
-/// the mount of another keeper; otherwise a worker mounts. The workers end with the calling thread.
+/// Keeps a mount until it ends, or until `mount_lock` commands a hand-over to another keeper. With a
+/// `connection`, this continues another keeper's mount; otherwise a worker mounts. The workers die with the
+/// calling thread.
 ///
 /// # Errors
-/// The first worker cannot mount or take over, the last one cannot save everything, or none can serve any more. If this keeper
-/// has acquired the mount, that has ended then.
+/// The first worker cannot mount or take over, the last one cannot flush everything, or no worker can serve
+/// any more. If this keeper had acquired the mount, the mount has ended.
 pub fn keep_in_custody(
     plan: Plan,
     connection: Option<Connection>,
@@ -193,7 +196,7 @@ impl<'a> Keeper<'a> {
         }
     }
 
-    /// The time until the keeper has to look again.
+    /// The time until the keeper next polls its workers.
     fn pause(&mut self) -> Duration {
         let is_ending = self.workers().any(|worker| worker.is_ending());
         match self.tenure {
@@ -214,7 +217,8 @@ impl<'a> Keeper<'a> {
         self.serving.iter_mut().chain(self.next.iter_mut().map(|next| &mut next.process))
     }
 
-    /// Starts a worker from the installed program, or from the one that has served.
+    /// Starts a worker from the installed executable for an upgrade, and otherwise from the last executable
+    /// that has served.
     fn start_next(&mut self, is_upgrade: bool) -> io::Result<u32> {
         let proven = PathBuf::from(format!("/proc/self/fd/{}", self.proven.as_raw_fd()));
         let (binary, events) = (if is_upgrade { &self.plan.program } else { &proven }, self.events.clone());
@@ -234,7 +238,7 @@ impl<'a> Keeper<'a> {
             () if self.device.is_none() => {
                 Err("that needs Linux 6.9 or later: unmount and mount again".into())
             }
-            // Those who can write to the cluster would choose what runs.
+            // Anyone with write access to the cluster could replace the executable.
             () if self.plan.program.starts_with(&self.plan.point) => {
                 Err(format!("the mount hides {}", self.plan.program.display()))
             }
@@ -255,7 +259,7 @@ impl<'a> Keeper<'a> {
         }
     }
 
-    /// Why a restart does not get on, and the remedy.
+    /// The message for a stalled restart: its cause and the remedy.
     fn silence_of_worker(&self) -> String {
         match self.serving.as_ref().filter(|_| self.vacancy.is_none()).map(WorkerProcess::id) {
             Some(pid) => format!(
@@ -265,7 +269,7 @@ impl<'a> Keeper<'a> {
         }
     }
 
-    /// Gives the restart up, if there is one, and with it the worker that was to take over.
+    /// Aborts the restart in progress, if any, and stops its new worker.
     fn fail_restart(&mut self, why: &str) {
         let Some(Restart { asker, worker, .. }) = self.restart.take() else { return };
         asker.answer(Err(why.into()));
@@ -333,7 +337,7 @@ impl<'a> Keeper<'a> {
         self.custody.on_serving();
     }
 
-    /// Takes the steps that are due. Returns a departure if nothing is left to keep.
+    /// Handles exited workers and timeouts. Returns an exit reason when the keeper is done.
     fn advance(&mut self, wish: Wish) -> io::Result<Option<Departure>> {
         self.former.retain_mut(|worker| worker.end().is_none_or(|end| end.status.is_none()));
         if let Some(end) = self.serving.as_mut().and_then(WorkerProcess::end) {
@@ -370,7 +374,7 @@ impl<'a> Keeper<'a> {
         self.fill_vacancy().map(|()| None)
     }
 
-    /// Takes the next steps towards a mount that another keeper has had.
+    /// Acquires another keeper's mount, and becomes its owner once that keeper's last worker has exited.
     fn inherit(&mut self) -> io::Result<()> {
         let is_ready = self.next.as_ref().is_some_and(|next| next.is_ready);
         if matches!(self.tenure, Tenure::Awaited) && self.custody.acquire(is_ready) {
@@ -388,7 +392,7 @@ impl<'a> Keeper<'a> {
         Ok(())
     }
 
-    /// The worker that has served has ended. Returns whether the mount ends with it.
+    /// Handles the exit of the serving worker. Returns whether the mount ends with it.
     fn on_end(&mut self, worker: WorkerProcess, end: &End) -> io::Result<bool> {
         let id = worker.id();
         self.former.push(worker);
@@ -396,7 +400,7 @@ impl<'a> Keeper<'a> {
         else {
             return Ok(true);
         };
-        // At once, since programs can be killed only while their requests are queued.
+        // Requeue the requests at once, since programs can be killed only while their requests are queued.
         if let Err(error) = device.resend() {
             return if device.has_ended() { Ok(true) } else { Err(error) };
         }
@@ -427,7 +431,8 @@ impl<'a> Keeper<'a> {
         self.count_failure(id, end)
     }
 
-    /// A program that fails in a restart does not count: the mount goes on with the one that has served.
+    /// Counts a crash, and fails after too many. A failed restart does not count: the mount continues with
+    /// the previous executable.
     fn count_failure(&mut self, id: u32, end: &End) -> io::Result<()> {
         if self.restart.as_ref().is_some_and(|restart| restart.worker == id) {
             self.fail_restart(&format!("the new worker cannot take over: {}", end.why));
@@ -448,7 +453,7 @@ impl<'a> Keeper<'a> {
         self.crashes.len()
     }
 
-    /// No worker of this keeper serves.
+    /// Starts or activates the next worker while none is serving.
     fn fill_vacancy(&mut self) -> io::Result<()> {
         if self.device.as_ref().is_some_and(Device::has_ended) || self.is_stopping {
             return Err(io::Error::other(

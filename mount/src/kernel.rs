@@ -29,13 +29,14 @@ pub fn is_mounted(point: &Path) -> io::Result<bool> {
     Ok(fuse_mount_at(point)?.is_some())
 }
 
-/// Whether the kernel can show a mount as `fuse.cairn`, by which programs tell it from others. Earlier ones refuse the
-/// option.
+/// Whether the kernel accepts the option `subtype`, which lists the mount as `fuse.cairn`. Earlier kernels
+/// refuse it.
 pub(crate) fn takes_subtype() -> bool {
     release() >= (5, 4)
 }
 
-/// Whether the kernel drops an absent name when it is told to. Some releases from 6.19 to 7.1 ignore that.
+/// Whether the kernel honours the invalidation of a negative dentry. Some releases from 6.19 to 7.1 ignore
+/// it.
 pub(crate) fn drops_absent_names() -> bool {
     static DROPS: LazyLock<bool> = LazyLock::new(|| !((6, 19)..=(7, 1)).contains(&release()));
     *DROPS
@@ -50,17 +51,17 @@ fn release() -> (u32, u32) {
 
 /// A line of `mountinfo`.
 pub struct MountEntry {
-    /// The kernel gives both numbers to other mounts when this one is gone.
+    /// The kernel reuses `id` and `device` after an unmount.
     pub(crate) id: String,
     pub(crate) device: String,
     pub(crate) point: PathBuf,
     /// The type of the file system: `fuse.cairn` for a cluster.
     pub kind: String,
-    /// What is mounted.
+    /// The mount source, as in the first column of fstab.
     pub source: String,
-    /// Whether it is read-only at this place.
+    /// Whether this mount point is read-only.
     pub is_read_only: bool,
-    /// The user who has mounted it, if it is of FUSE.
+    /// The user who has mounted a FUSE file system.
     pub(crate) owner: Option<u32>,
 }
 
@@ -122,7 +123,7 @@ pub(crate) fn read_ahead(point: &Path, kib: u32) -> io::Result<()> {
 /// The FUSE file system that is mounted on a directory, if there is one. It comes from `mountinfo`, since a system
 /// call on the directory itself would be a request to this mount.
 pub fn fuse_mount_at(point: &Path) -> io::Result<Option<MountEntry>> {
-    // The last one is visible.
+    // Of several mounts on one directory, the last is on top.
     let point = point.to_string_lossy();
     let seen = mount_entries()?.into_iter().rfind(|entry| entry.point.as_os_str() == &*point);
     Ok(seen.filter(|entry| entry.kind.starts_with("fuse")))

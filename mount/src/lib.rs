@@ -78,12 +78,10 @@ pub use kernel::{MountEntry, fuse_mount_at, is_mounted, mounts};
 pub use link::{Link, Message};
 pub use worker::Worker;
 
-/// Options of a mount.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The directory of the cluster that is mounted.
     pub root: Vec<u8>,
-    /// What the kernel may cache.
     pub cache: Cache,
     /// Whether users other than the one who mounts have access.
     pub allow_other: bool,
@@ -124,7 +122,7 @@ pub fn mount_option(name: &str) -> Option<MountOption> {
     })
 }
 
-/// An option that the kernel gets as it is.
+/// A mount option that is passed to the kernel verbatim.
 pub fn kernel_option(word: &str) -> MountOption {
     MountOption::CUSTOM(word.into())
 }

@@ -12,23 +12,23 @@ use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
-/// Longer texts are cut.
+/// Longer message texts are truncated.
 const TEXT_BYTES_MAX: usize = 4096;
 
-/// From the keeper: the first message. It has the journal, and the connection to the kernel unless the worker shall mount.
+/// From the keeper: the first message. It carries the journal, and the connection to the kernel unless the worker shall mount.
 pub const BEGIN: u8 = b'B';
-/// From the worker: it has reached the masters, and can serve. If it has mounted, this has the connection to the kernel, provided
-/// that another worker could continue on it.
+/// From the worker: it has reached the masters, and can serve. If it has mounted, the message carries the
+/// connection to the kernel, provided that the kernel supports replacing workers.
 pub const READY: u8 = b'R';
 /// From the keeper: no other worker runs, so this one takes over.
 pub const SERVE: u8 = b'S';
-/// The same, but it refuses all requests that earlier workers have got.
+/// Like `SERVE`, but the worker refuses all requests resent from earlier workers.
 pub const SERVE_ONLY_NEW: u8 = b'N';
 /// From the worker: it has taken over.
 pub const SERVING: u8 = b'V';
 /// From the keeper: the worker shall save everything and end, and leave the mount to the next one.
 pub const HAND_OVER: u8 = b'H';
-/// From the worker: it cannot, for the reason in the text, and goes on serving.
+/// From the worker: it refuses `HAND_OVER` for the reason in the text, and keeps serving.
 pub const REFUSED: u8 = b'G';
 /// From the worker: it is about to end, because of the error in the text.
 pub const FAILED: u8 = b'F';
@@ -39,11 +39,8 @@ pub const STOP: u8 = b'E';
 
 /// A packet of a link.
 pub struct Message {
-    /// What it means.
     pub code: u8,
-    /// Its text, which may be empty.
     pub text: String,
-    /// Its descriptors.
     pub files: Vec<OwnedFd>,
 }
 
@@ -63,14 +60,14 @@ impl AsFd for Link {
 }
 
 impl Link {
-    /// A keeper's end, and the standard input for a worker.
+    /// Creates a link. Returns the keeper's end, and the worker's end to use as its standard input.
     pub(crate) fn pair() -> io::Result<(Link, OwnedFd)> {
         let (own, other) =
             socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
         Ok((Link(own), other))
     }
 
-    /// A worker's end.
+    /// The worker's end of the link, which is its standard input.
     pub(crate) fn to_keeper() -> io::Result<Link> {
         Ok(Link(io::stdin().as_fd().try_clone_to_owned()?))
     }
@@ -97,7 +94,8 @@ impl Link {
         let length = loop {
             match recvmsg(&self.0, &mut [IoSliceMut::new(&mut packet)], &mut control, RecvFlags::CMSG_CLOEXEC)
             {
-                // The second means that the other end has left a message unread. Its own are still there.
+                // `ECONNRESET` means that the peer exited with a message unread. The messages that it sent
+                // can still be received.
                 Err(rustix::io::Errno::INTR | rustix::io::Errno::CONNRESET) => {}
                 received => break received.ok()?.bytes,
             }

@@ -17,14 +17,14 @@ use std::time::{Duration, Instant};
 use table::{LockRequest, LockTable, Step, both};
 use tokio::sync::Semaphore;
 
-/// Pause after a refused renewal: the first, and the maximum.
+/// Initial and maximum backoff after a refused lease renewal.
 const REFUSED: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(2));
 /// Maximum of simultaneous requests that wait for locks of other mounts.
 const WAITS_MAX: usize = 64;
 /// A claim that no program has used for this long is returned.
 const UNUSED: Duration = Duration::from_secs(60);
 
-/// Awaited after each new claim, since other machines may have changed the file.
+/// Callback that revalidates the file after each new claim, since other machines may have changed it.
 type CatchUp<'a> = &'a (dyn Fn() -> BoxFuture<'a, Outcome<()>> + Sync);
 
 pub struct Locks {
@@ -39,8 +39,7 @@ pub struct Locks {
 }
 
 impl Locks {
-    /// The locks of these open files. From now on, the client sends nothing that was written under a lost
-    /// one.
+    /// Also installs a lease check in the client, so that no data written under a lost lock is sent.
     pub fn new(client: &Client, journal: Arc<Journal>, handles: Arc<Handles>, name: String) -> Arc<Locks> {
         let (table, waits) = (LockTable::new(journal, handles.clone()), Semaphore::new(WAITS_MAX));
         let beginning = Default::default();
@@ -50,7 +49,8 @@ impl Locks {
         locks
     }
 
-    /// Continues with the locks of the last worker, and returns what it has claimed beyond them.
+    /// Restores the previous worker's locks, and returns the claimed ranges that they do not need to the
+    /// masters.
     pub fn resume(self: &Arc<Self>, inherited: &mut Inherited) {
         let claims = self.table.resume(inherited);
         let Some(holder) = self.table.holder() else { return };
@@ -109,8 +109,8 @@ impl Locks {
         }
     }
 
-    /// Claims what a program wants to lock. Whether the program has its lock now; if not, the caller tries
-    /// again.
+    /// Requests the delegation of a range from the masters. Returns whether the program now has its lock; if
+    /// not, the caller retries.
     async fn claim(self: &Arc<Self>, wanted: &LockRequest, catch_up: CatchUp<'_>) -> Outcome<bool> {
         let LockRequest { of, waits, .. } = *wanted;
         let gate = self.table.gate(of);
@@ -154,7 +154,7 @@ impl Locks {
         }
     }
 
-    /// Returns some unused claims, since the masters accept no more. Whether there were any.
+    /// Gives some unused claims back, because the masters' limit is reached. Returns whether there were any.
     async fn return_unused(&self) -> Outcome<bool> {
         let unused = self.table.unused(Duration::ZERO);
         for of in &unused {
@@ -163,7 +163,7 @@ impl Locks {
         Ok(!unused.is_empty())
     }
 
-    /// Whether to try again after a refused claim: an error if not.
+    /// Handles a refused claim. `Ok` means that the caller should retry.
     fn not_claimed(&self, holder: ClientId, error: Error, waits: bool) -> Outcome<()> {
         match error.code() {
             Some(Code::Recalled) => Ok(()),
@@ -176,7 +176,7 @@ impl Locks {
         }
     }
 
-    /// The id under which this mount claims. Starts a lease if there is none.
+    /// The holder id for this mount's lock claims. Starts a lease if there is none.
     async fn holder(self: &Arc<Self>) -> Outcome<ClientId> {
         if let Some(holder) = self.table.holder() {
             return Ok(holder);
@@ -192,7 +192,7 @@ impl Locks {
         Ok(holder)
     }
 
-    /// Renews the lease, and returns what others have requested or what is unused.
+    /// Keeps renewing the lease, and gives recalled and unused claims back to the masters.
     async fn renew(self: Arc<Self>, holder: ClientId) {
         let mut pause = REFUSED.0;
         while let Some(left) = self.table.time_left(holder) {
@@ -210,7 +210,7 @@ impl Locks {
                     }
                 }
                 Ok(Err(e)) if e.code() == Some(Code::ClientEnded) => self.table.lose(holder),
-                // The lease ends by itself if this goes on.
+                // If renewals keep failing, the lease expires, which ends this loop.
                 Ok(Err(error)) => {
                     if pause == REFUSED.0 {
                         tracing::warn!(%error, "locks cannot be renewed: trying again");
@@ -231,12 +231,13 @@ impl Locks {
         });
     }
 
-    /// Returns what is claimed beyond the locks, if others may want it.
+    /// Gives claimed ranges that no lock needs back to the masters, if other mounts may want them.
     async fn trim(&self, of: Lockable) -> Outcome<()> {
         self.trim_as(of, false, false).await
     }
 
-    /// The same; with `all`, even if no other mount has requested it so far.
+    /// Gives claimed ranges that no lock needs back to the masters; with `all`, even if no other mount has
+    /// requested them.
     async fn trim_as(&self, of: Lockable, all: bool, recalled: bool) -> Outcome<()> {
         if !self.table.has_more(of, all) {
             self.table.forget(of);
@@ -244,14 +245,14 @@ impl Locks {
         }
         let gate = self.table.gate(of);
         let changing = gate.lock().await;
-        // First, no program can lock what will be returned. Then everything written under locks so far is
-        // made durable, since the next owner must see it.
+        // First stop granting locks in the ranges to be returned. Then flush all data written under locks,
+        // since the next owner must see it.
         let kept = self.table.keep(of, all);
         let written = match self.handles.get(of.file) {
             Some(file) if kept.is_some() => {
                 let reported = file.report().await;
                 if matches!(reported, Err(Error::Unknown { .. })) {
-                    // No fence would stop what is sent after the claim is returned.
+                    // Discard the unsent data: once the claim is returned, no fence would stop late writes.
                     file.abandon();
                 }
                 reported.map_err(Errno::from)
@@ -276,7 +277,6 @@ impl Locks {
         }
     }
 
-    /// Unlocks a range.
     pub async fn unlock(&self, of: Lockable, owner: u64, first: u64, last: u64) -> Outcome<()> {
         self.table.unlock(of, owner, first, last)?;
         self.trim(of).await

@@ -1,4 +1,4 @@
-//! What a mount does for each request of a program. `Mount` asks the servers, and combines the owners of the
+//! What a mount does for each request of a program. `Mount` sends the requests to the servers, and combines the owners of the
 //! mount's state: `view`, `locks`, `directories`, `pending` and `handles`. It never answers the kernel, and
 //! keeps only what single operations remember between calls.
 
@@ -40,7 +40,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a mount that ends waits for its last seals.
+/// How long an ending mount waits for its pending requests to seal chunks.
 const SEALED_WITHIN: Duration = Duration::from_millis(500);
 
 pub struct Mount {
@@ -87,7 +87,7 @@ impl Mount {
         })
     }
 
-    /// Sends everything that the servers lack, and returns delegations and locks.
+    /// Flushes all data and metadata, and returns delegations and locks to the masters.
     pub async fn end(&self) -> io::Result<()> {
         let sent = self.pending.end().await.map_err(|error| io::Error::from_raw_os_error(error.0));
         // The kernel does not wait for the answer to its last request about a file (`release`), so data may be

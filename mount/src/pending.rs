@@ -25,20 +25,21 @@ pub struct Pending {
     client: Client,
     handles: Arc<Handles>,
     new_files: DeferredAttrs,
-    /// Only with write-behind.
+    /// `None` unless write-behind is enabled.
     sender: Option<Arc<WriteBehindSender>>,
 }
 
-/// A name that a change concerns.
+/// A name that a change touches.
 #[derive(Clone, Copy)]
 pub enum Name<'a> {
-    /// A file may lose it.
+    /// A name that the change may remove from a file.
     Unlinked(&'a EntryName),
     /// A new name, or that of a directory.
     Other(&'a EntryName),
 }
 
-/// A change that this mount makes at the masters. Afterwards, the tables look again for what it concerns.
+/// Held during a change that goes directly to the masters. Dropping it invalidates the affected names and
+/// inodes in the write-behind tables.
 pub struct ChangeGuard<'a> {
     sender: &'a WriteBehindSender,
     names: Vec<EntryName>,
@@ -55,7 +56,7 @@ impl Drop for ChangeGuard<'_> {
 }
 
 impl Pending {
-    /// For write-behind, pass the name of the mount in the masters' lists.
+    /// `write_behind` enables write-behind, and is the mount's name in the masters' lists.
     pub async fn start(
         client: Client,
         handles: Arc<Handles>,
@@ -68,7 +69,7 @@ impl Pending {
         Ok(Pending { client, handles, new_files: DeferredAttrs::default(), sender })
     }
 
-    /// Continues after the last worker, which may have lost changes.
+    /// Restores whether the previous worker has lost delayed changes.
     pub fn resume(&self, journal: &Arc<Journal>, inherited: &mut Inherited) {
         self.sender.iter().for_each(|sender| sender.resume(journal, inherited));
     }
@@ -88,16 +89,17 @@ impl Pending {
         &self.new_files
     }
 
-    /// Prepares for a change of these names and inodes at the masters. They get all delayed changes first,
-    /// and then the deferred attributes of the files concerned: so none is missing after a crash while this
-    /// change is there. Keep the result until the change is done.
+    /// Prepares a direct change of these names and inodes at the masters. Flushes all delayed changes, and
+    /// then the deferred attributes of the affected files, so that a crash cannot keep this change but lose
+    /// earlier ones. Hold the guard until the change is done.
     pub async fn flush_for(&self, names: &[Name<'_>], inodes: &[FileId]) -> Outcome<Option<ChangeGuard<'_>>> {
         let guard = self.flush_delayed_for(names, inodes).await?;
         self.send_deferred_for(names, inodes).await;
         Ok(guard)
     }
 
-    /// The second half of `flush_for`. A file that loses its name would keep an outdated number of names.
+    /// The second half of `flush_for`. Includes files that lose a name, whose deferred attributes would have
+    /// a stale link count.
     async fn send_deferred_for(&self, names: &[Name<'_>], inodes: &[FileId]) {
         let mut files = inodes.to_vec();
         files.extend(names.iter().filter_map(|name| match name {
@@ -130,7 +132,8 @@ impl Pending {
         Ok(Some(ChangeGuard { sender, names, inodes, _turn: turn }))
     }
 
-    /// The masters may carry out a change of a name later. A delegated directory would miss that.
+    /// After a change with an unknown outcome, avoids a delegation of `parent` for a while: the masters may
+    /// still apply the change, and the local table would miss it.
     pub fn check_outcome<T>(&self, parent: FileId, outcome: &client::Result<T>) {
         if let (Some(sender), Err(error)) = (&self.sender, outcome)
             && !matches!(error, Error::Refused(_))

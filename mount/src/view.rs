@@ -1,6 +1,6 @@
-//! `KernelView` owns what the kernel has in its caches, as far as this mount's answers tell: inodes, names,
-//! lengths and rights. Each answer with attributes and each invalidation goes through it. It never sends a
-//! request to a server. It may import `pending`, `handles`, `kernel` and `journal`.
+//! `KernelView` tracks the contents of the kernel's caches, as far as this mount's replies determine them:
+//! inodes, names, lengths and permissions. Every reply with attributes and every invalidation goes through
+//! it. It never sends a request to a server. It may import `pending`, `handles`, `kernel` and `journal`.
 
 pub(crate) mod file_views;
 mod inodes;
@@ -26,30 +26,30 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, OnceLock};
 
 pub struct KernelView {
-    /// Only for its cache of names, which decides what the kernel may cache.
+    /// Used only for the client's name cache, which decides what the kernel may cache.
     client: Client,
     handles: Arc<Handles>,
     pending: Arc<Pending>,
     cache: Cache,
     /// The mounted directory, which the kernel calls inode 1.
     root: FileId,
-    /// Its last known attributes.
+    /// The last known attributes of the mounted directory.
     root_attr: Mutex<Attr>,
-    /// Its size and free space, as far as a program has asked for them.
+    /// The last known `statfs` figures of the mounted directory.
     last_space: Mutex<Option<(u64, u64)>>,
     inodes: KernelInodes,
-    /// Masters of an earlier build do not know access control lists.
+    /// Whether the masters support access control lists. Earlier builds do not.
     has_acls: bool,
     moved_names: MovedNames,
     repeated_getattr: RepeatedGetattr,
-    /// Whether the kernel may cache no answer, since this worker is about to end.
+    /// Whether replies get a TTL of zero, because this worker is about to exit.
     is_paused: AtomicBool,
     /// Set once the file system is mounted.
     kernel: OnceLock<Kernel>,
 }
 
 impl KernelView {
-    /// From now on, the client caches names, and invalidates them here.
+    /// Also enables the client's name cache, with this view as its invalidation callback.
     pub fn new(
         client: &Client,
         journal: Arc<Journal>,
@@ -82,7 +82,7 @@ impl KernelView {
         view
     }
 
-    /// Continues with what the last worker has told the kernel, and with its handles.
+    /// Restores the previous worker's record of the kernel's caches and open handles.
     pub fn resume(&self, inherited: &mut Inherited, handles: &[(FileId, FileHandle)]) {
         self.inodes.resume(inherited, handles.iter().map(|(file, handle)| (*file, is_writer(*handle))));
         // The kernel knows the mounted directory without a lookup.

@@ -27,7 +27,6 @@ use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 /// When the mount is about to end, written data is sent this often.
 const SENT_EVERY: Duration = Duration::from_secs(1);
 
-/// This process, as a worker.
 pub struct Worker {
     link: Arc<Link>,
     journal: Arc<Journal>,
@@ -35,7 +34,7 @@ pub struct Worker {
     device: Option<OwnedFd>,
 }
 
-/// A worker that only waits for its turn.
+/// A worker that is prepared, and waits for the keeper's command to serve.
 struct Ready {
     client: Client,
     mount: Arc<Mount>,
@@ -59,7 +58,7 @@ impl Worker {
         Ok(Worker { link: Arc::new(link), journal, device: files.next() })
     }
 
-    /// How to reach the cluster that is mounted; `None` if this worker has to mount.
+    /// The client configuration of the existing mount; `None` if this worker has to mount.
     ///
     /// # Errors
     /// This build cannot read the journal.
@@ -67,7 +66,7 @@ impl Worker {
         self.origin()?.map(|origin| origin.config()).transpose()
     }
 
-    /// The same without the credential file, which may have been replaced by one that does not work.
+    /// Like `mounted`, but ignores the current credential file, which may have been replaced by one that does not work.
     ///
     /// # Errors
     /// This build cannot read the journal.
@@ -81,7 +80,7 @@ impl Worker {
         self.device.as_ref().map(|_| decode(self.journal.read_origin()?)).transpose()
     }
 
-    /// Tells the keeper why this process ends.
+    /// Reports to the keeper the error with which this process exits.
     pub fn report(&self, error: &str) {
         // The keeper may have ended.
         let _ = self.link.send(link::FAILED, error, &[]);
@@ -116,7 +115,7 @@ impl Worker {
         })
     }
 
-    /// The codes of the keeper's messages.
+    /// Starts a thread that forwards the codes of the keeper's messages to a channel.
     fn orders(&self) -> io::Result<UnboundedReceiver<u8>> {
         let ((sender, orders), link) = (unbounded_channel(), self.link.clone());
         let forward =
@@ -125,7 +124,7 @@ impl Worker {
         Ok(orders)
     }
 
-    /// Does all that can fail while another worker still serves, and tells the keeper.
+    /// Performs the fallible setup while the old worker still serves, then sends `READY` to the keeper.
     async fn prepare(&self, client: Client, point: &Path, options: &Options) -> io::Result<Ready> {
         let known = self.origin()?;
         let path =

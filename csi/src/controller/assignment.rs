@@ -14,13 +14,13 @@ use kube::api::PostParams;
 /// Selects the pods that have a node, and have not ended.
 const PLACED: &str = "spec.nodeName!%3D,status.phase!%3DSucceeded,status.phase!%3DFailed";
 
-/// A pod that has a node and claims.
+/// A scheduled pod that uses PersistentVolumeClaims.
 #[derive(Clone, Debug, PartialEq)]
 pub struct User {
     node: String,
     is_running: bool,
     created: Option<Time>,
-    /// Its claims, and whether it only reads each.
+    /// The pod's claims, each with whether it is mounted read-only.
     uses: Vec<(Key, bool)>,
 }
 
@@ -54,7 +54,8 @@ impl User {
     }
 }
 
-/// What the Secret of a volume should say. A node keeps the volume as long as it has a pod for it.
+/// The assignment that the volume's Secret should contain. A node keeps the volume as long as one of its pods
+/// uses it.
 pub fn wanted(volume: &Volume, present: &Assignment, users: &[User]) -> Assignment {
     let (claim, admits_readers) = (volume::claim_key(&volume.object), volume.has_mode("ReadOnlyMany"));
     let needs_it = |user: &&User| {
@@ -72,7 +73,8 @@ pub fn wanted(volume: &Volume, present: &Assignment, users: &[User]) -> Assignme
     }
 }
 
-/// Both writes fail if the Secret has changed, so two controllers cannot both succeed.
+/// Assigns the volume to a node. Both updates fail if the Secret has changed, so two controllers cannot both
+/// succeed.
 pub async fn assign(context: &Context, volume: &Volume, secret: &Secret) -> anyhow::Result<()> {
     let kubernetes = &context.kubernetes;
     let write = async |assignment: Option<&Assignment>, mut secret: Secret| {
@@ -84,14 +86,14 @@ pub async fn assign(context: &Context, volume: &Volume, secret: &Secret) -> anyh
             kubernetes.secrets().replace(&secret.name_any(), &PostParams::default(), &secret).await;
         replaced.context("name the volume's node in its Secret")
     };
-    // An administrator has changed its modes.
+    // An administrator has changed the volume's access modes, so remove the assignment.
     if !volume.is_for_one_node() {
         return write(None, secret.clone()).await.map(drop);
     }
     let present = Assignment::of(secret).unwrap_or_default();
     let closed = Assignment { is_open: false, ..present };
     let secret = if present.is_open { write(Some(&closed), secret.clone()).await? } else { secret.clone() };
-    // Each pod that was admitted had its node before the Secret was closed, so it is in this list.
+    // Every admitted pod was scheduled before the assignment was closed, so this list includes it.
     let namespace = volume::claim_key(&volume.object).map(|claim| claim.namespace);
     let users =
         User::selection(namespace.as_deref()).list(&kubernetes.client()).await.context("list the pods")?;

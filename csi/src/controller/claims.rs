@@ -1,5 +1,5 @@
-//! Checks what a claim and its StorageClass ask for. Their text goes no further than this file, except as numbers and checked
-//! words.
+//! Validates a PersistentVolumeClaim and its StorageClass. Their untrusted text leaves this file only as
+//! numbers and validated words.
 
 use super::lists::Key;
 use super::volume::{self, Handle, Volume};
@@ -17,9 +17,10 @@ pub const SNAPSHOT_GROUP: &str = "snapshot.storage.k8s.io";
 pub const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 /// Kubernetes and its quotas prefer this annotation to `storageClassName`.
 pub const OLD_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
-/// With the name of a new volume, this is the finalizer that keeps its source until the copy is complete.
+/// Prefix of the finalizer that protects a clone's source until the copy is complete. The new volume's name
+/// follows.
 pub const CLONED_TO: &str = "cairn/clone-";
-/// Pods run as any user. The credential keeps others out, not the mode.
+/// Default mode of a volume's directory. Pods run as any user; the credential controls access, not the mode.
 const MODE_DEFAULT: u32 = 0o777;
 
 /// Where the first files of a volume come from.
@@ -30,7 +31,7 @@ pub enum Source {
     Snapshot(String),
 }
 
-/// A claim that can be fulfilled.
+/// A validated claim, with the parameters for provisioning its volume.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Order {
     pub name: String,
@@ -91,7 +92,7 @@ impl Order {
                 ("replication", _) => {
                     self.policy.replication = Some(number(10, 1..=5, "a number from 1 to 5")? as u8)
                 }
-                // Classes that were written for other drivers have it.
+                // Ignored: StorageClasses written for other drivers often set this parameter.
                 ("csi.storage.k8s.io/fstype", _) => {}
                 ("entries", _) => self.quota.entries = Some(number(10, 1..=u64::MAX, "a number above 0")?),
                 ("mode", _) => self.mode = number(8, 0..=0o3777, "an octal mode, such as \"0770\"")? as u32,
@@ -131,7 +132,7 @@ pub fn class_name(claim: &PersistentVolumeClaim) -> Option<&str> {
     claim.annotations().get(OLD_CLASS).or_else(named).map(String::as_str)
 }
 
-/// Whether the source of a claim is of a kind that another controller reads. That makes a claim of its own, and fills it.
+/// Whether the claim's data source belongs to a volume populator, which creates and fills a claim of its own.
 pub fn is_for_populator(claim: &PersistentVolumeClaim) -> bool {
     let source = claim.spec.as_ref().and_then(|spec| spec.data_source_ref.as_ref());
     source
@@ -139,7 +140,7 @@ pub fn is_for_populator(claim: &PersistentVolumeClaim) -> bool {
         .is_some_and(|group| !["", SNAPSHOT_GROUP].contains(&group))
 }
 
-/// The claim that this one is to be a clone of. Nobody has checked its name.
+/// The claim from which `claim` is to be cloned. The name is not validated.
 pub fn source_key(claim: &PersistentVolumeClaim) -> Option<Key> {
     let source = claim
         .spec
@@ -150,7 +151,7 @@ pub fn source_key(claim: &PersistentVolumeClaim) -> Option<Key> {
     Some(Key { namespace: claim.namespace()?, name: source.name.clone() })
 }
 
-/// The names of the volumes for which a claim is kept as the source.
+/// The names of the volumes being cloned from this claim, according to its finalizers.
 pub fn clones_of(claim: &PersistentVolumeClaim) -> impl Iterator<Item = String> {
     let names = claim.finalizers().iter().filter_map(|finalizer| finalizer.strip_prefix(CLONED_TO));
     names.filter(|name| volume::is_name(name)).map(String::from)
@@ -160,7 +161,8 @@ pub fn requested(claim: &PersistentVolumeClaim) -> Option<&Quantity> {
     quantity::storage(&claim.spec.as_ref()?.resources.as_ref()?.requests)
 }
 
-/// The API server copies `dataSource` to `dataSourceRef`.
+/// Validates the claim's data source. Reads only `dataSourceRef`, to which the API server copies
+/// `dataSource`.
 fn source<'a>(
     claim: &PersistentVolumeClaim,
     spec: &PersistentVolumeClaimSpec,
@@ -193,7 +195,7 @@ fn source<'a>(
             Ok(Some(Source::Volume(volume.handle)))
         }
         (SNAPSHOT_GROUP, "VolumeSnapshot") => {
-            // It becomes part of a URL, and the API server does not check it.
+            // The name becomes part of a URL, and the API server does not check it.
             let is_name = name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.'));
             ensure!(is_name && !name.starts_with('.'), "the source {name:?} is no name of a VolumeSnapshot");
             Ok(Some(Source::Snapshot(name.clone())))

@@ -11,7 +11,8 @@ use tempfile::NamedTempFile;
 
 pub struct Cluster {
     client: Client,
-    /// The administrator's credential file. The client has no path to it, so it does not renew it before its turn.
+    /// The contents of the administrator's credential file. The client gets no path, so it cannot renew the
+    /// credential before `renew_all` does.
     text: String,
     authorities: Vec<String>,
     masters: Vec<String>,
@@ -32,7 +33,7 @@ pub fn temporary_file(text: &str) -> anyhow::Result<NamedTempFile> {
 }
 
 impl Cluster {
-    /// Reads the administrator's Secret, and asks the masters. Returns `None` if all is as in `known`.
+    /// Reads the administrator's Secret, and queries the masters. Returns `None` if nothing differs from `known`.
     pub async fn refresh(
         known: Option<&Cluster>,
         kubernetes: &Kubernetes,
@@ -67,7 +68,8 @@ impl Cluster {
         &self.masters
     }
 
-    /// Whether a file trusts the authorities that the masters do, and has a certificate of the latest.
+    /// Whether a credential file trusts the same certificate authorities as the masters, and was signed by
+    /// the newest.
     pub fn is_current(&self, file: &ClientFile) -> bool {
         let signer =
             common_net::Credential::of(file).ok().flatten().and_then(|credential| credential.signer());
@@ -75,7 +77,7 @@ impl Cluster {
             && signer.map(|key| key.to_string()).as_ref() == self.authorities.first()
     }
 
-    /// File ids of another cluster stand for other files here.
+    /// Fails for a volume of another cluster, whose file id would denote an unrelated file in this one.
     pub fn check(&self, handle: Handle) -> anyhow::Result<()> {
         let own = self.client.cluster_id();
         ensure!(

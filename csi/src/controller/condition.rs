@@ -6,10 +6,11 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-/// The main loop makes a turn each minute, and all its requests have time limits. After this time without one, it is stuck.
+/// The main loop counts as stuck after this time without an iteration. It runs at least once a minute, and
+/// all its requests have timeouts.
 const STUCK_AFTER: Duration = Duration::from_secs(300);
 
-/// What the main loop reports after each turn.
+/// The figures that the main loop reports after each iteration.
 #[derive(Clone, Copy, Default)]
 pub struct Figures {
     pub has_lists: bool,
@@ -46,7 +47,7 @@ impl Condition {
         (known.turned, known.figures) = (Instant::now(), figures);
     }
 
-    /// Returns whether that is news.
+    /// Sets or clears the connection error. Returns whether it has changed.
     pub fn set_trouble(&self, trouble: Option<String>) -> bool {
         std::mem::replace(&mut self.known().trouble, trouble.clone()) != trouble
     }
@@ -70,7 +71,7 @@ impl Condition {
                 page.add(&CSI_VOLUMES, &[], figures.volumes);
                 page.add(&CSI_FAILING, &[], figures.failing);
             };
-            // The reason can name Secrets and addresses, and any pod can ask.
+            // Hide the reason: it can name Secrets and addresses, and any pod can reach this endpoint.
             let ready = || self.ready().map_err(|_| "not ready: the log of this pod says why".into());
             http::answer(request, ready, export).unwrap_or_else(http::not_found)
         };

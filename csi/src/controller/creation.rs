@@ -17,11 +17,11 @@ use std::process::Stdio;
 use std::time::Duration;
 
 const PROGRESS_EVERY: Duration = Duration::from_secs(30);
-/// Other clones of the same source change its finalizers, too.
+/// Attempts to add a finalizer to a clone's source. Concurrent clones of that source cause conflicts.
 const CONFLICTS_MAX: usize = 5;
 const ERROR_BYTES_MAX: usize = 400;
 
-/// Where the files of a clone are copied from while its source changes.
+/// The name of the temporary snapshot from which a clone is copied, since its source may change.
 fn snapshot_name(attempt: &str) -> String {
     format!("clone-{attempt}")
 }
@@ -58,7 +58,7 @@ pub async fn create(context: &Context, order: &Order) -> anyhow::Result<()> {
         }
         return Err(error);
     }
-    // From here on the attempt must stay, since a request that seems to have failed can still take effect.
+    // From here on the new directory must not be removed, since a request that seems to have failed can still take effect.
     let volume = layout.describe(order, handle, kubernetes.namespace());
     kubernetes
         .volumes()
@@ -93,7 +93,8 @@ async fn protect(context: &Context, order: &Order) -> anyhow::Result<()> {
     anyhow::bail!("the source {:?} changes all the time", key.name)
 }
 
-/// Removes the finalizers of all clones that no longer wait. Each was added after its claim existed, so the list has that claim.
+/// Removes the finalizers of all clones that are no longer pending. A finalizer is added after its clone's
+/// claim exists, so the listing cannot miss that claim.
 pub async fn unprotect(context: &Context, source: &PersistentVolumeClaim) -> anyhow::Result<()> {
     let finalizer = |claim| {
         Some(format!("{CLONED_TO}{}", volume::name_for(&claim).filter(|_| claims::is_waiting(&claim))?))
@@ -155,7 +156,7 @@ async fn fill(
                 .context("delete the snapshot of the source")?;
         }
     }
-    // After the copy, since open files of the source may have exceeded the same quota a little.
+    // Set the quota after the copy, since open files of the source may have exceeded the same quota a little.
     client.set_quota(&path, order.quota).await.context("set the quota")?;
     context.kubernetes.step(&order.name, "set the quota");
     Ok(())
@@ -185,7 +186,7 @@ async fn copy(context: &Context, order: &Order, source: &SnapshotHandle, to: Han
     Ok(())
 }
 
-/// The end of what `cairn cp` says about its last failure. A path comes before the cause, and can be long.
+/// The tail of the last error message of `cairn cp`. The cause comes last, after a path that can be long.
 fn last_error(said: &str) -> &str {
     let line =
         said.lines().rfind(|line| line.matches(": ").count() > 1).or(said.lines().last()).unwrap_or_default();
@@ -206,7 +207,7 @@ pub async fn place(context: &Context, attempt: &str, volume: &Volume) -> anyhow:
     Ok(())
 }
 
-/// The directory goes last, since nothing else tells of the snapshot.
+/// Removes an unfinished volume. Its snapshot is deleted first, since only the directory's name leads to it.
 pub async fn sweep(context: &Context, attempt: &str) -> anyhow::Result<()> {
     let (client, name) = (context.cluster.client(), snapshot_name(attempt));
     for snapshot in client.snapshots().await?.iter().filter(|snapshot| snapshot.name == name.as_bytes()) {
@@ -215,7 +216,7 @@ pub async fn sweep(context: &Context, attempt: &str) -> anyhow::Result<()> {
             .await
             .context("delete the snapshot of the source")?;
     }
-    // It has only copies. Those of a clone that fails again and again would fill the trash.
+    // Bypass the trash: the directory holds only copies, and a clone that keeps failing would fill the trash.
     let no_trash = Policy { trash: Some(false), ..Policy::default() };
     client.set_policy(context.layout.attempts().as_bytes(), no_trash).await?;
     found(client.unlink(format!("{}/{attempt}", context.layout.attempts()).as_bytes(), true).await)?;

@@ -16,10 +16,12 @@ use kube::ResourceExt;
 use kube::api::PostParams;
 use std::collections::BTreeSet;
 
-/// The entry of a Secret that has no certificate yet. With the same key, the masters admit the same client again.
+/// The Secret's entry for the private key until a certificate exists. Registering the same key again is
+/// idempotent.
 const KEY: &str = "key";
 
-/// An earlier client of the volume stays, since mounts may use it.
+/// Registers a client for the volume, and stores its credential in the Secret. An earlier client stays
+/// registered, since mounts may use it.
 pub async fn admit(context: &Context, volume: &Volume) -> anyhow::Result<()> {
     let Context { kubernetes, cluster, .. } = context;
     cluster.check(volume.handle)?;
@@ -91,7 +93,8 @@ pub async fn remove_clients(context: &Context, volume: &Volume) -> anyhow::Resul
     Ok(())
 }
 
-/// The file in a Secret, if it is of this cluster and lacks a master or the latest certificate.
+/// The credential file in a Secret, if it needs renewal: it belongs to this cluster, and lacks a master's
+/// address or a current certificate.
 pub fn due(cluster: &Cluster, secret: &Secret) -> Option<ClientFile> {
     credential::of_secret(secret).ok().filter(|file| {
         let lacks_master = cluster.masters().iter().any(|address| !file.masters.contains(address));
@@ -100,8 +103,8 @@ pub fn due(cluster: &Cluster, secret: &Secret) -> Option<ClientFile> {
     })
 }
 
-/// Mounts renew only their own copies of a credential. The controller's own Secret comes last: as long as that is old, the
-/// masters refuse to finish a rotation.
+/// Renews the credentials in Secrets, since mounts renew only their own copies. The controller's Secret comes
+/// last: while it is old, the masters refuse to finish a rotation of the authority.
 pub async fn renew_all(context: &Context, own: &str, secrets: &[Secret]) -> anyhow::Result<()> {
     let cluster = &context.cluster;
     let due = |secret: &Secret| Some((secret.clone(), due(cluster, secret)?));
@@ -131,7 +134,7 @@ pub async fn renew_all(context: &Context, own: &str, secrets: &[Secret]) -> anyh
 async fn renew(context: &Context, secret: Secret, mut file: ClientFile) -> anyhow::Result<()> {
     add_masters(&mut file, context.cluster.masters());
     if !context.cluster.is_current(&file) {
-        // The masters have to see the new certificate in use, so its own client asks for it.
+        // The masters have to see the new certificate in use, so connect with the credential that is being renewed.
         let copy = temporary_file(&toml::to_string(&file)?)?;
         let config = Config::of_file(&file).map_err(anyhow::Error::msg)?;
         let client = Client::new(Config { credential_file: Some(copy.path().into()), ..config })?;

@@ -11,7 +11,7 @@ use kube::ResourceExt;
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
 use serde_json::json;
 
-/// Takes the next steps. The first requests fail if the PersistentVolume has changed since it was listed. The directory is
+/// Advances the deletion of a volume. The first requests fail if the PersistentVolume has changed since it was listed. The directory is
 /// touched only when Kubernetes has accepted the deletion, and so lets no claim have the volume any more.
 pub async fn delete(context: &Context, volume: &Volume) -> anyhow::Result<()> {
     let Context { kubernetes, cluster, .. } = context;
@@ -31,15 +31,15 @@ pub async fn delete(context: &Context, volume: &Volume) -> anyhow::Result<()> {
         return Ok(());
     }
     if object.metadata.deletion_timestamp.is_none() {
-        // The next round decides again.
+        // The next round continues with the updated object.
         kubernetes.step(name, "began to delete the PersistentVolume");
         return Ok(());
     }
     credentials::remove_clients(context, volume).await?;
-    // If an administrator has moved the directory, it is theirs now.
+    // Leave the directory alone if an administrator has moved it.
     let there = found(cluster.client().lookup(volume.path.as_bytes()).await)?;
     if there.is_some_and(|there| there.file == volume.handle.directory) {
-        // The masters may have taken long to answer.
+        // Check again that the PersistentVolume is unchanged, since the lookup may have taken long.
         if !terminate(context, object).await? {
             return Ok(());
         }
@@ -103,7 +103,8 @@ async fn set_finalizers(
     Ok(())
 }
 
-/// Only `delete_directory` puts directories there, so any installation may finish that.
+/// Removes the directories in `.deleted` that have no snapshots left. Only `delete_directory` moves
+/// directories there, so any installation may purge them.
 pub async fn purge(context: &Context) -> anyhow::Result<()> {
     let (client, deleted) = (context.cluster.client(), context.layout.deleted());
     let entries = context.cluster.entries(&deleted).await?;

@@ -1,4 +1,4 @@
-//! Lets a volume grow.
+//! Expands a volume by raising its quota.
 
 use super::Context;
 use super::kubernetes::is_unchanged;
@@ -24,7 +24,7 @@ pub async fn grow(
     let (client, path, bytes) = (cluster.client(), volume.handle.inode_path(), Some(quantity::bytes(size)?));
     let claims = kubernetes.claims(&claim.namespace().unwrap_or_default());
     let (options, storage) = (PatchParams::default(), json!({"storage": size}));
-    // The quotas of Kubernetes count this, also if the request is lowered again.
+    // Kubernetes' resource quotas count `allocatedResources`, even if the request is lowered again.
     let now = Timestamp::now().strftime("%FT%TZ").to_string();
     let resizing = json!({"type": "Resizing", "status": "True", "lastTransitionTime": now});
     let status = json!({"allocatedResources": storage, "conditions": [resizing]});
@@ -36,7 +36,7 @@ pub async fn grow(
     let quota = client.usage(&path).await.context("look at the directory")?.quota;
     client.set_quota(&path, Quota { bytes, ..quota }).await.context("set the quota")?;
     kubernetes.step(&volume.name, "raised the quota");
-    // The UIDs cannot be changed, so these fail for other objects of the same names.
+    // UIDs are immutable, so these patches fail on a recreated object of the same name.
     let patch =
         Patch::Merge(json!({"metadata": {"uid": volume.object.uid()}, "spec": {"capacity": storage}}));
     kubernetes

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
-/// A token lasts for an hour, but the removal of any server ends it.
+/// Age at which a join token is replaced. It lasts for an hour, but the removal of any server revokes it.
 const REPLACED_AFTER: Duration = Duration::from_secs(30);
 
 pub async fn supply(
@@ -70,7 +70,7 @@ impl Supply {
         }
         if is_wanted && self.made.is_none() {
             let token = cluster.client().make_join_token(self.is_for_masters).await?;
-            // A request that fails can still take effect.
+            // Record the token first: a request that seems to fail can still create the Secret.
             self.made = Some(Instant::now());
             kubernetes
                 .secrets()
@@ -82,7 +82,7 @@ impl Supply {
     }
 }
 
-/// The init container of a member ends at once.
+/// Whether the pod's init container is running. For a server that has already joined, it exits at once.
 fn is_preparing(pod: &Pod) -> bool {
     let mut containers = pod.status.iter().flat_map(|status| status.init_container_statuses.iter().flatten());
     containers.any(|container| container.state.as_ref().is_some_and(|state| state.running.is_some()))

@@ -57,7 +57,6 @@ impl Kubernetes {
         self.client.clone()
     }
 
-    /// The namespace of the driver.
     pub fn namespace(&self) -> &str {
         self.client.default_namespace()
     }
@@ -70,7 +69,7 @@ impl Kubernetes {
         Api::all(self.client())
     }
 
-    /// Differs among Kubernetes clusters, and stays when the driver is installed again.
+    /// An id that is unique to this Kubernetes cluster, and survives a reinstallation of the driver.
     pub async fn cluster_uid(&self) -> anyhow::Result<String> {
         let system = Api::<Namespace>::all(self.client())
             .get("kube-system")
@@ -83,7 +82,7 @@ impl Kubernetes {
         Api::namespaced(self.client(), namespace)
     }
 
-    /// Tells of all objects that concern the controller, and then of their changes.
+    /// Starts the watches, which send all relevant objects, and then their changes, to the channel.
     pub fn watch(&self, tell: &UnboundedSender<News>, with_pods: bool) {
         fn whole<K>(object: K) -> Option<Box<K>> {
             Some(Box::new(object))
@@ -123,13 +122,14 @@ impl Kubernetes {
         Ok(all)
     }
 
-    /// The objects of a volume as they are now. The order matters: the claim of an attempt existed before it, and its volume
-    /// exists before the claim is bound. So an attempt that can still become a volume is seen with one of them.
+    /// Rereads a volume's objects from the API server. Claims come before volumes: a claim exists before its
+    /// unfinished directory, and the PersistentVolume before the claim is bound. So a directory that can
+    /// still become a volume is seen with one of the two.
     pub async fn read_again(&self, name: &str, old: View) -> anyhow::Result<View> {
         let mut claims: Vec<PersistentVolumeClaim> = self.get_all(keys(&old.claims)).await?;
         let is_own = |claim: &PersistentVolumeClaim| volume::name_for(claim).as_deref() == Some(name);
         if old.volumes.is_empty() && !old.claims.iter().any(is_own) {
-            // Another controller may work for a claim of which no watch has told yet.
+            // Another controller may be provisioning a claim that no watch has reported yet.
             let name = Some(name.to_owned());
             let own = move |claim| Some(claim).filter(|claim| volume::name_for(claim) == name);
             let found = Selection::new(None, "", own).list(&self.client).await;
@@ -162,7 +162,7 @@ impl Kubernetes {
         self.add_event(object, "Warning", reason, message).await
     }
 
-    /// The library's recorder would merge events that differ only in their message.
+    /// Creates an event directly: kube's recorder would merge events that differ only in their message.
     async fn add_event(&self, object: &ObjectReference, kind: &str, reason: &str, message: &str) {
         let now = Some(Time(Timestamp::now()));
         let event = Event {

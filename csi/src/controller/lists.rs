@@ -16,17 +16,17 @@ use std::time::{Duration, Instant};
 const PAGE: usize = 500;
 /// The API server ends a watch after this time, so a longer silence means that its connection is dead.
 const WATCHED_FOR: Duration = Duration::from_secs(SILENT_MAX.as_secs() * 2 / 3);
-/// A watch tells nothing of a restore of the API server's database. So the list is read again after this time.
+/// A watch does not report a restore of the API server's database. So the list is read again after this time.
 const LISTED_EVERY: Duration = Duration::from_secs(3600);
 
 /// A kind of object that the controller lists.
 pub trait Kind: Resource<DynamicType = ()> + DeserializeOwned + Default {}
 impl<K: Resource<DynamicType = ()> + DeserializeOwned + Default> Kind for K {}
 
-/// What tells an object from the others of its kind.
+/// Identifies an object among those of its kind.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Key {
-    /// Empty for an object of the whole cluster.
+    /// Empty for a cluster-scoped object.
     pub namespace: String,
     pub name: String,
 }
@@ -41,11 +41,11 @@ impl Key {
     }
 }
 
-/// What a watch has learnt.
+/// An update from a watch.
 pub enum Change<T> {
-    /// These are all objects.
+    /// The complete list, which replaces all known objects.
     All(BTreeMap<Key, T>),
-    /// One object is like this now, or gone.
+    /// The new state of one object; `None` if it was deleted.
     One(Key, Option<T>),
 }
 
@@ -79,21 +79,21 @@ fn request(url: String) -> anyhow::Result<Request<Vec<u8>>> {
     Ok(Request::get(url).header("Accept-Encoding", "identity").body(vec![])?)
 }
 
-/// One object as it is now. Its name must be one that the API server has accepted. This needs only the right to list.
+/// Fetches one object. Its name must be one that the API server has accepted. This needs only the right to list.
 pub async fn get<K: Kind + 'static>(client: &Client, key: &Key) -> anyhow::Result<Option<K>> {
     let namespace = Some(key.namespace.as_str()).filter(|namespace| !namespace.is_empty());
     let named = Selection::new(namespace, &format!("metadata.name%3D{}", key.name), Some);
     Ok(named.list(client).await?.into_values().next())
 }
 
-/// Some objects of one kind, and what the controller keeps of each.
+/// A query for objects of one kind, with a function that filters them and extracts the part to keep.
 pub struct Selection<K, T> {
     url: String,
     keep: Box<dyn Fn(K) -> Option<T> + Send + Sync>,
 }
 
 impl<K: Kind, T> Selection<K, T> {
-    /// `fields` is a selector in the form of a URL, or empty.
+    /// `fields` is a URL-encoded field selector, or empty.
     pub fn new(
         namespace: Option<&str>,
         fields: &str,
@@ -105,7 +105,6 @@ impl<K: Kind, T> Selection<K, T> {
         }
     }
 
-    /// The objects as they are now.
     pub async fn list(&self, client: &Client) -> anyhow::Result<BTreeMap<Key, T>> {
         Ok(self.list_with_version(client).await?.0)
     }
@@ -113,7 +112,7 @@ impl<K: Kind, T> Selection<K, T> {
     async fn list_with_version(&self, client: &Client) -> anyhow::Result<(BTreeMap<Key, T>, String)> {
         let (mut all, mut after) = (BTreeMap::new(), String::new());
         loop {
-            // The token has only characters that are allowed in a URL.
+            // The continuation token is URL-safe, and needs no escaping.
             let text =
                 client.request_text(request(format!("{}&limit={PAGE}&continue={after}", self.url))?).await?;
             let position = self.add_page(&text, &mut all)?;
@@ -134,7 +133,7 @@ impl<K: Kind, T> Selection<K, T> {
         Ok(page.metadata)
     }
 
-    /// Tells of all objects, and then of each change, for ever.
+    /// Passes the complete list, and then each change, to the callback. Never returns.
     pub async fn follow(self, client: Client, tell: impl Fn(Change<T>)) {
         let mut known: Option<(String, Instant)> = None;
         loop {
@@ -160,7 +159,8 @@ impl<K: Kind, T> Selection<K, T> {
         }
     }
 
-    /// Tells of the changes after a version, and advances that. Returns false if the API server does not have them any more.
+    /// Passes the changes after `version` to the callback, and advances `version`. Returns false if the API
+    /// server no longer has these changes.
     async fn watch(
         &self,
         client: &Client,

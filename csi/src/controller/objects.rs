@@ -1,4 +1,4 @@
-//! The controller's copy of the objects of Kubernetes, which watches keep up to date. It knows which volumes a change concerns,
+//! The controller's copy of the objects of Kubernetes, which watches keep up to date. It knows which volumes a change affects,
 //! so that a round looks only at those. The copy can be old, so it only suggests tasks. There is no I/O here.
 
 use super::assignment::User;
@@ -12,10 +12,10 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A change of one of the lists.
 pub enum News {
     Claims(Change<Box<PersistentVolumeClaim>>),
-    /// Only those of this driver.
+    /// Only the PersistentVolumes of this driver.
     Volumes(Change<Box<PersistentVolume>>),
     Classes(Change<Box<StorageClass>>),
-    /// Only those with credentials.
+    /// Only the Secrets that contain credentials.
     Secrets(Change<Box<Secret>>),
     Users(Change<User>),
     /// The masters or their authorities have changed, or have been reached for the first time.
@@ -28,7 +28,6 @@ struct Table<T> {
     is_listed: bool,
 }
 
-/// One object that has changed.
 struct Difference<T> {
     key: Key,
     old: Option<T>,
@@ -91,7 +90,7 @@ pub struct Changes {
 #[derive(Default)]
 pub struct Objects {
     driver: String,
-    /// That of the Secrets.
+    /// The driver's namespace, which contains the Secrets.
     namespace: String,
     claims: Table<Box<PersistentVolumeClaim>>,
     volumes: Table<Box<PersistentVolume>>,

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Default)]
 pub struct View {
-    /// Their names are that of the volume, a dot, and a random number.
+    /// The directories of unfinished volumes. Each name is the volume's name, a dot, and a random number.
     pub attempts: Vec<(String, FileId)>,
     pub claims: Vec<PersistentVolumeClaim>,
     pub volumes: Vec<PersistentVolume>,
@@ -33,28 +33,28 @@ pub enum Task {
         reason: &'static str,
         why: String,
     },
-    /// Renames the attempt that has become the volume.
+    /// Renames the unfinished directory that the PersistentVolume refers to into its final place.
     Place {
         attempt: String,
         volume: Volume,
     },
-    /// Removes an attempt that cannot become a volume any more.
+    /// Removes an unfinished directory that cannot become a volume any more.
     Sweep {
         attempt: String,
     },
-    /// Lets the claim of a volume be deleted again, as far as its clones are complete.
+    /// Removes the finalizers of completed clones from their source claim.
     Unprotect {
         subject: String,
         volume: Volume,
         claim: PersistentVolumeClaim,
     },
     Admit(Volume),
-    /// Names the node of a `ReadWriteOnce` volume.
+    /// Assigns a `ReadWriteOnce` volume to a node.
     Assign {
         volume: Volume,
         secret: Secret,
     },
-    /// Keeps a PersistentVolume until its directory is deleted.
+    /// Adds the finalizer that keeps a PersistentVolume until its directory is deleted.
     Guard(Volume),
     Grow {
         volume: Volume,
@@ -62,19 +62,19 @@ pub enum Task {
         size: Quantity,
     },
     Delete(Volume),
-    /// Lets a PersistentVolume go whose directory stays.
+    /// Removes the finalizer from a PersistentVolume whose directory is retained.
     Release(Volume),
     /// Brings all credentials up to date.
     Renew {
         own: String,
         secrets: Vec<Secret>,
     },
-    /// Deletes the deleted volumes that have no snapshots any more.
+    /// Removes the directories of deleted volumes once their last snapshot is gone.
     Purge,
 }
 
 impl Task {
-    /// Only one task at a time has this subject.
+    /// The key by which tasks exclude each other: only one task per subject runs at a time.
     pub fn subject(&self) -> &str {
         match self {
             Task::Create(Order { name, .. }) | Task::Refuse { name, .. } | Task::Sweep { attempt: name } => {
@@ -92,7 +92,7 @@ impl Task {
         }
     }
 
-    /// The volume that this is for, which need not exist.
+    /// The name of the task's volume, which need not exist.
     pub fn volume_name(&self) -> Option<&str> {
         match self {
             Task::Sweep { attempt } => volume_of(attempt),
@@ -102,7 +102,7 @@ impl Task {
         }
     }
 
-    /// The namespace of the claim, if this copies files.
+    /// The namespace of the claim, if this task copies files.
     pub fn copies_for(&self) -> Option<String> {
         match self {
             Task::Create(order) if order.source.is_some() => order.claim.namespace(),
@@ -132,17 +132,17 @@ impl Task {
     }
 }
 
-/// The name of the volume for which an attempt was made.
+/// The volume name in the name of an unfinished directory.
 pub fn volume_of(attempt: &str) -> Option<&str> {
     attempt.split_once('.').map(|(name, _)| name).filter(|name| volume::is_name(name))
 }
 
-/// The tasks for one volume. The view may lack objects of all others.
+/// The tasks for one volume. The view may lack objects of other volumes.
 pub fn plan_for(name: &str, view: &View, layout: &Layout, namespace: &str) -> Vec<Task> {
     plan(view, layout, namespace).into_iter().filter(|task| task.volume_name() == Some(name)).collect()
 }
 
-/// Secrets are in `namespace`.
+/// The tasks for all volumes in `view`. Their Secrets are in `namespace`.
 fn plan(view: &View, layout: &Layout, namespace: &str) -> Vec<Task> {
     let ours = view.volumes.iter().filter_map(|object| Volume::of(object, layout.driver()));
     let ours: BTreeMap<String, Volume> = ours.map(|volume| (volume.name.clone(), volume)).collect();
@@ -161,9 +161,10 @@ fn plan(view: &View, layout: &Layout, namespace: &str) -> Vec<Task> {
                 unplaced.insert(name);
                 tasks.push(Task::Place { attempt, volume: volume.clone() });
             }
-            // Another controller may still work on it, for a moment or behind a broken network.
+            // Another controller may still be filling this directory, during a rollout or a network
+            // partition.
             None if waiting.contains_key(name) => {}
-            // Somebody has changed its PersistentVolume.
+            // The PersistentVolume exists, but was edited beyond recognition. Keep the directory.
             None if existing.contains(name) => {}
             _ => tasks.push(Task::Sweep { attempt }),
         }
@@ -189,7 +190,7 @@ fn plan(view: &View, layout: &Layout, namespace: &str) -> Vec<Task> {
     }
 
     for (name, claim) in waiting {
-        // The author of a claim can name the provisioner, too.
+        // Check the class's provisioner as well, since a claim's author can forge the annotation.
         let class =
             view.classes.iter().find(|class| class.metadata.name.as_deref() == claims::class_name(claim));
         let is_asked = claims::asks(claim, layout.driver()) && !claims::is_for_populator(claim);
@@ -201,7 +202,7 @@ fn plan(view: &View, layout: &Layout, namespace: &str) -> Vec<Task> {
                 other.name_any() == source && other.namespace() == claim.namespace()
             };
             let source = view.claims.iter().find(is_source)?;
-            // The author of a claim can name any volume in it. Only the volume says whose it is.
+            // A claim's author can name any volume. Only the volume's `claimRef` proves the binding.
             ours.get(bound_to(source)?).filter(|volume| volume.claim_uid() == source.metadata.uid.as_deref())
         };
         tasks.push(match Order::of(name.clone(), claim, class, bound) {
@@ -228,7 +229,7 @@ fn next_node(volume: &Volume, secret: &Secret, users: &[User]) -> Option<Task> {
 /// `claim` is the one that the volume names, if that exists. `access` is the task for which pods wait, if any.
 fn next_step(volume: &Volume, claim: Option<&PersistentVolumeClaim>, access: Option<Task>) -> Option<Task> {
     let is_disposable = volume.spec().persistent_volume_reclaim_policy.as_deref() == Some("Delete");
-    // The phase follows a change of the claim's reference only after a moment.
+    // Check the claim itself, since the volume's phase lags behind a change of `claimRef`.
     let is_orphan = volume.claim_uid().is_some() && claim.is_none();
     if is_disposable && is_orphan && volume.owns_directory() {
         return (volume.phase() == "Released").then(|| Task::Delete(volume.clone()));
@@ -237,7 +238,7 @@ fn next_step(volume: &Volume, claim: Option<&PersistentVolumeClaim>, access: Opt
         return volume.has_finalizer().then(|| Task::Release(volume.clone()));
     }
     if is_disposable && is_orphan && volume.phase() == "Released" {
-        // Its claim may have been deleted during its creation. Then it has no directory.
+        // The claim may have been deleted during provisioning. Then the volume has no directory.
         if !volume.object.annotations().contains_key(volume::OWNER) {
             return Some(Task::Delete(volume.clone()));
         }
@@ -259,7 +260,7 @@ fn next_step(volume: &Volume, claim: Option<&PersistentVolumeClaim>, access: Opt
     let claim = claim.filter(|claim| bound_to(claim) == Some(&volume.name))?;
     let status = claim.status.as_ref().filter(|status| status.phase.as_deref() == Some("Bound"))?;
     let sizes = [claims::requested(claim)?, storage(&volume.spec().capacity)?];
-    // A size that cannot be read is too large. The task says so.
+    // An unparsable size counts as the largest, so that the task runs and reports the error.
     let rank = |size: &Quantity| bytes(size).unwrap_or(u64::MAX);
     let size = sizes.into_iter().max_by_key(|size| rank(size))?.clone();
     (rank(&size) > rank(storage(&status.capacity)?)).then(|| Task::Grow {

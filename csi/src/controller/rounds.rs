@@ -9,7 +9,8 @@ use super::{Context, credentials};
 use anyhow::Context as _;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// So many claims are told at a time that no round is possible. Each event can take a request's time limit.
+/// Maximum number of claims that get a warning event at a time while the cluster is unusable. Each event can
+/// take a full request timeout.
 const EVENTS_MAX: usize = 8;
 
 pub struct Rounds {
@@ -17,9 +18,9 @@ pub struct Rounds {
     own_secret: String,
     /// The volumes that the next round looks at in any case.
     unsettled: BTreeSet<String>,
-    /// The same for Secrets.
+    /// The Secrets that the next round checks for renewal.
     outdated: BTreeSet<String>,
-    /// The volumes whose claims have been told that no round is possible.
+    /// The volumes whose claims have got a warning event about the current outage.
     told: BTreeSet<String>,
 }
 
@@ -65,13 +66,13 @@ impl Rounds {
         let secrets = self.outdated.iter().filter_map(|name| objects.secret(name).cloned()).collect();
         let always = [Task::Renew { own: self.own_secret.clone(), secrets }, Task::Purge];
         planned.extend(always.map(|task| Planned { task, basis: None }));
-        // A copy for a claim that is gone could go on for hours.
+        // Also aborts creations whose claim is gone, since their copy could run for hours.
         tasks.start(context, planned, |name| objects.claim_for(name).is_some());
         self.told.clear();
         Ok(())
     }
 
-    /// Tells each claim that waits for a volume why no round is possible, once.
+    /// Adds one warning event to each pending claim, with the reason why the cluster is unusable.
     pub async fn explain(
         &mut self,
         why: &str,

@@ -1,4 +1,5 @@
-//! The Controller service of CSI. The standard sidecar asks it for snapshots. Volumes are made for claims, not by calls.
+//! The Controller service of CSI, which the standard sidecar calls for snapshots. Volumes are provisioned by
+//! watching claims, not through CSI calls.
 
 use super::cluster::{Cluster, found};
 use super::snapshots::size;
@@ -18,7 +19,7 @@ use tokio::net::UnixListener;
 use tokio::sync::watch;
 use tonic::Status;
 
-/// Each clone needs a snapshot for a while.
+/// Snapshots of the cluster's maximum that are reserved for clones, each of which needs a temporary one.
 const KEPT_FOR_CLONES: usize = 24;
 const NANOS_A_SECOND: i64 = 1_000_000_000;
 
@@ -27,7 +28,7 @@ pub fn listen(
     driver: &str,
     cluster: watch::Receiver<Option<Arc<Cluster>>>,
 ) -> anyhow::Result<()> {
-    // That of an earlier container, if there was one.
+    // Remove the socket that an earlier container may have left.
     let _ = std::fs::remove_file(path);
     let listener = UnixListener::bind(path).with_context(|| format!("listen at {}", path.display()))?;
     tokio::spawn(rpc::serve(listener, Arc::new(ControllerService { driver: driver.into(), cluster })));
@@ -60,7 +61,7 @@ fn check_capability(capability: &VolumeCapability) -> anyhow::Result<()> {
 }
 
 impl ControllerService {
-    /// The cluster, if it is that of this volume.
+    /// The connection to the cluster. Fails if the volume belongs to another cluster.
     fn cluster_of(&self, volume: Handle) -> Result<Arc<Cluster>, Status> {
         let cluster = self
             .cluster
@@ -136,7 +137,7 @@ impl ControllerService {
                     },
                 )?,
             };
-        // After any other code, the sidecar would forget the snapshot.
+        // Fail with `Unavailable`: after any other status code, the sidecar would forget the snapshot.
         let usage = client
             .usage(handle.path().as_bytes())
             .await

@@ -7,7 +7,7 @@ use anyhow::{Context as _, ensure};
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
 use kube::{Api, ResourceExt};
 
-/// The snapshot for which a VolumeSnapshot in the claim's namespace stands.
+/// Resolves a VolumeSnapshot in the claim's namespace to a Cairn snapshot.
 pub async fn find(context: &Context, order: &Order, name: &str) -> anyhow::Result<SnapshotHandle> {
     let kind = |kind| ApiResource::from_gvk(&GroupVersionKind::gvk(SNAPSHOT_GROUP, "v1", kind));
     let (client, namespace) = (context.kubernetes.client(), order.claim.namespace().unwrap_or_default());
@@ -21,7 +21,7 @@ pub async fn find(context: &Context, order: &Order, name: &str) -> anyhow::Resul
     let content = content.with_context(|| format!("VolumeSnapshot {name} is not ready yet"))?;
     let contents = Api::<DynamicObject>::all_with(client, &kind("VolumeSnapshotContent"));
     let content = contents.get(content).await.context("get the VolumeSnapshotContent")?.data;
-    // Only the content, which users cannot change, says whose it is.
+    // Only the VolumeSnapshotContent, which users cannot change, proves who owns the snapshot.
     let is_bound = content["spec"]["volumeSnapshotRef"]["uid"].as_str() == snapshot.metadata.uid.as_deref();
     let is_ours = is_bound && content["spec"]["driver"] == context.layout.driver();
     let handle =
@@ -38,7 +38,7 @@ pub async fn find(context: &Context, order: &Order, name: &str) -> anyhow::Resul
     Ok(handle)
 }
 
-/// The least size of a volume that gets these files. Open files can have exceeded the quota.
+/// The minimum size of a volume restored from a snapshot with this usage. Open files can have exceeded the quota.
 pub fn size(usage: client::Usage) -> u64 {
     usage.bytes.min(usage.quota.bytes.unwrap_or(u64::MAX))
 }

@@ -1,4 +1,4 @@
-//! Runs the tasks of the rounds side by side, reports their failures, and delays their repetition.
+//! Runs the controller's tasks concurrently, reports their failures, and retries them with backoff.
 
 use super::plan::{self, Task, View};
 use super::{Context, assignment, creation, credentials, deletion, growth};
@@ -9,29 +9,29 @@ use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 use tokio::task::{AbortHandle, Id, JoinError, JoinSet};
 
-/// The pause after the first failure. It doubles up to the second value.
+/// Initial and maximum backoff after a failure. The backoff doubles each time.
 const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 /// The longest pause after a copy has failed.
 const COPY_PAUSE_MAX: Duration = Duration::from_secs(1800);
-/// An unchanged reason is told again after this time, since Kubernetes keeps events for an hour only.
+/// An unchanged error is reported again after this time, since Kubernetes keeps events for an hour only.
 const TOLD_EVERY: Duration = Duration::from_secs(1200);
 /// How many tasks run at once. Copies have their own limit, since they can take hours.
 const TASKS_MAX: usize = 16;
 const COPIES_MAX: usize = 4;
-/// So that other namespaces get their turn.
+/// Limit of concurrent copies per namespace, so that other namespaces do not starve.
 const NAMESPACE_COPIES_MAX: usize = 2;
 
 /// A task that a round suggests.
 pub struct Planned {
     pub task: Task,
-    /// The objects from which it follows, if it has to read them again.
+    /// The cached objects from which the task was planned, if they must be reread before it runs.
     pub basis: Option<View>,
 }
 
 #[derive(Clone)]
 struct Failure {
     kind: Discriminant<Task>,
-    /// Empty if the task was not needed, because it followed from old objects.
+    /// The error. Empty if the task proved unnecessary, because it was planned from stale objects.
     why: String,
     told: Instant,
     pause: Duration,
@@ -42,7 +42,8 @@ struct Running {
     task: AbortHandle,
     is_creation: bool,
     copies_for: Option<String>,
-    /// Whether its success calls for a round. Not for a task that is part of every round, unless it has missed one.
+    /// Whether the task's success triggers a round. False for a task that every round starts, unless it has
+    /// missed a round.
     has_sequel: bool,
 }
 
@@ -65,7 +66,7 @@ impl Tasks {
         self.failures.values().filter(|failure| !failure.why.is_empty()).count()
     }
 
-    /// Returns when a task has ended that calls for a round, when one is to be repeated, or after a minute.
+    /// Waits until a round is due: a finished task triggers one, a retry is due, or a minute has passed.
     pub async fn call_for_round(&mut self) {
         loop {
             let waiting = self.failures.iter().filter(|(subject, _)| !self.running.contains_key(*subject));
@@ -78,7 +79,7 @@ impl Tasks {
         }
     }
 
-    /// Returns whether that calls for a round.
+    /// Records a task's result. Returns whether it triggers a round.
     fn on_end(&mut self, ended: Result<(Id, Option<Failure>), JoinError>) -> bool {
         let (id, failure) = ended.unwrap_or_else(|aborted| (aborted.id(), None));
         let found = self.running.extract_if(.., |_, running| running.task.id() == id).next();
@@ -92,15 +93,16 @@ impl Tasks {
         has_sequel
     }
 
-    /// Begins a round. Until its `start`, tasks count as running although they have ended, since what they change meanwhile may
-    /// be missing from the round's list of attempts.
+    /// Collects finished tasks. Tasks that finish between this call and `start` still count as running, since
+    /// the round's list of unfinished directories may miss their changes.
     pub fn begin_round(&mut self) {
         while let Some(ended) = self.set.try_join_next_with_id() {
             self.on_end(ended);
         }
     }
 
-    /// Starts the tasks whose subjects are neither busy nor pausing. Ends the creations for names that have no claim.
+    /// Starts the tasks whose subjects are neither running nor backing off. Aborts creations whose claim is
+    /// gone.
     pub fn start(&mut self, context: &Context, planned: Vec<Planned>, has_claim: impl Fn(&str) -> bool) {
         for (subject, running) in &mut self.running {
             running.has_sequel = true;
@@ -116,7 +118,7 @@ impl Tasks {
                 task => std::mem::discriminant(task) == last.kind,
             });
             self.failures.extend(last.clone().map(|last| (subject.clone(), last)));
-            // A creation may still give the attempt a PersistentVolume.
+            // Do not sweep a directory while a running creation may still give it a PersistentVolume.
             let is_created = |name: &str| self.running.get(name).is_some_and(|running| running.is_creation);
             if self.running.contains_key(&subject)
                 || matches!(task, Task::Sweep { .. }) && task.volume_name().is_some_and(is_created)
@@ -127,7 +129,7 @@ impl Tasks {
             let (copies_for, is_copy) = (task.copies_for(), task.copies_for().is_some());
             let alike = self.running.values().filter(|running| running.copies_for == copies_for);
             if is_copy && alike.count() >= NAMESPACE_COPIES_MAX {
-                // A repetition that stayed due would call for one round after the other.
+                // Postpone the retry, which would otherwise stay due and trigger rounds in a busy loop.
                 self.failures.entry(subject).and_modify(|last| last.retry = Instant::now() + PAUSE.1);
                 continue;
             }
@@ -144,7 +146,7 @@ impl Tasks {
     }
 }
 
-/// Carries a task out, if the objects still call for it. Returns whether they did.
+/// Rereads the task's objects, and runs the task if it is still needed. Returns whether it ran.
 async fn perform_if_needed(context: &Context, task: &Task, basis: Option<View>) -> anyhow::Result<bool> {
     let (Some(basis), Some(name)) = (basis, task.volume_name()) else {
         return perform(context, task).await.map(|()| true);

@@ -17,11 +17,11 @@ use std::fmt;
 const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 /// Keeps a PersistentVolume with the policy `Delete` until its directory is deleted.
 pub const FINALIZER: &str = "cairn/volume";
-/// This annotation has the UID of the PersistentVolume with which the directory is deleted. A copy in another Kubernetes
+/// This annotation holds the UID of the only PersistentVolume whose deletion also deletes the directory. A copy in another Kubernetes
 /// cluster, or one that was restored from a backup, has another UID.
 pub const OWNER: &str = "cairn/owner";
 
-/// Stands for one directory for ever, wherever it is moved.
+/// The CSI volume handle. It identifies a directory permanently, even across renames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Handle {
     pub cluster: ClusterId,
@@ -54,7 +54,7 @@ pub fn is_name(text: &str) -> bool {
     text.strip_prefix("pvc-").is_some_and(is_uid)
 }
 
-/// The name of a claim's directory, PersistentVolume and Secret. The API server chooses the UID, so it has no text of a user.
+/// The name of a claim's directory, PersistentVolume and Secret. The API server chooses the UID, so the name contains no user input.
 pub fn name_for(claim: &PersistentVolumeClaim) -> Option<String> {
     Some(format!("pvc-{}", claim.uid()?)).filter(|name| is_name(name))
 }
@@ -84,7 +84,7 @@ fn affinity(class: &StorageClass) -> Option<VolumeNodeAffinity> {
 pub struct Layout {
     driver: String,
     root: String,
-    /// Differs among installations, also if they share a root.
+    /// Unique to this installation of the driver, even if several share a root.
     installation: String,
     guards_claims: bool,
 }
@@ -186,7 +186,7 @@ impl Volume {
         self.object.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or_default()
     }
 
-    /// The UID of the claim to which it belongs, or belonged.
+    /// The UID of the claim to which the volume belongs, or belonged.
     pub fn claim_uid(&self) -> Option<&str> {
         self.spec().claim_ref.as_ref()?.uid.as_deref()
     }
@@ -198,7 +198,7 @@ impl Volume {
             .is_some_and(|owner| Some(owner) == self.object.metadata.uid.as_ref())
     }
 
-    /// For a volume that does not own its directory.
+    /// The message that explains why a volume that does not own its directory cannot delete it.
     pub fn why_it_stays(&self) -> String {
         format!(
             "{} stays, since this PersistentVolume was copied or restored. To delete the files, set its annotation {OWNER}={}",
@@ -215,20 +215,20 @@ impl Volume {
         self.spec().access_modes.iter().flatten().any(|other| other == mode)
     }
 
-    /// Whether its Secret names the one node that may use it. Volumes of earlier builds are open to all nodes in any mode.
+    /// Whether the volume's Secret names the one node that may use it. Volumes of earlier builds are open to all nodes in any mode.
     pub fn is_for_one_node(&self) -> bool {
         self.spec().csi.as_ref().is_some_and(|csi| csi.node_publish_secret_ref.is_some())
             && !self.has_mode("ReadWriteMany")
     }
 
-    /// Whether it refers to a Secret of its own name in this namespace.
+    /// Whether the volume refers to a Secret of its own name in this namespace.
     pub fn has_secret_in(&self, namespace: &str) -> bool {
         let own = SecretReference { name: Some(self.name.clone()), namespace: Some(namespace.into()) };
         self.spec().csi.as_ref().is_some_and(|csi| csi.node_stage_secret_ref == Some(own))
     }
 }
 
-/// Stands for a snapshot of a volume.
+/// The CSI handle of a volume's snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotHandle {
     pub volume: Handle,
@@ -253,7 +253,7 @@ impl SnapshotHandle {
         SnapshotHandle::new(Handle::parse(volume)?, name)
     }
 
-    /// Where its files are.
+    /// The path of the snapshot's files in the cluster.
     pub fn path(&self) -> String {
         format!("@{}/.snapshot/{}", self.volume.directory, self.name)
     }

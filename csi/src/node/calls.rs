@@ -11,7 +11,7 @@ use std::process::{ExitCode, Stdio};
 use std::time::Duration;
 
 const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
-/// Keeps the numbers of errors apart from the codes with which a program fails otherwise.
+/// The child exits with this offset plus the errno, which keeps errnos apart from other exit codes.
 const ERRORS_FROM: i32 = 120;
 
 #[derive(clap::Subcommand)]
@@ -24,10 +24,10 @@ pub enum Call {
 }
 
 impl Call {
-    /// Runs in the child.
+    /// Makes the system call. Runs in the child process.
     pub fn make(self) -> ExitCode {
         let made = match self {
-            // No cache knows this name, so the masters have to accept the credential.
+            // A random name misses every cache, so the lookup tests that the masters accept the credential.
             Call::Probe { path } => {
                 match rustix::fs::lstat(path.join(format!(".{:032x}", rand::random::<u128>()))) {
                     Err(Errno::NOENT) => Ok(()),
@@ -38,7 +38,7 @@ impl Call {
                 println!("{} {}", space.f_blocks * space.f_frsize, space.f_bavail * space.f_frsize)
             }),
             Call::Share { path, group } => rustix::fs::stat(&path).and_then(|root| match root.st_gid {
-                // The mode comes first, since the group says that all is done.
+                // Set the mode first, since a changed group marks the operation as complete.
                 0 => rustix::fs::chmod(&path, Mode::from_raw_mode(root.st_mode) | Mode::RWXG | Mode::SGID)
                     .and_then(|()| rustix::fs::chown(&path, None, Some(Gid::from_raw(group)))),
                 _ => Ok(()),
@@ -96,12 +96,12 @@ pub async fn share(path: &Path, group: u32) -> io::Result<()> {
     call("share", path, Some(group.to_string().as_ref())).await.map(drop)
 }
 
-/// Unmounts what is on top at this path. Programs can go on with the files that they have open.
+/// Lazily unmounts the topmost mount at this path. Programs can go on with the files that they have open.
 pub async fn detach(path: &Path) -> io::Result<()> {
     call("detach", path, None).await.map(drop)
 }
 
-/// The same, but the kernel also ends the connection, so that all calls on it fail.
+/// Like `detach`, but the kernel also aborts the connection, so that all calls on it fail.
 pub async fn abort(path: &Path) -> io::Result<()> {
     call("abort", path, None).await.map(drop)
 }

@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 /// Pause before the next attempt to take over a mount that another process still serves.
 const AGAIN: Duration = Duration::from_secs(5);
 
-/// Gets the result of a new mount.
+/// Receives the result of an attempt to mount.
 pub type Mounting = oneshot::Receiver<io::Result<()>>;
 
 pub struct Keepers {
@@ -26,8 +26,8 @@ pub struct Keepers {
     hold: Hold,
     runtime: Handle,
     program: PathBuf,
-    /// The keys of the mounts that have a thread, and whether this process can answer the kubelet as far as that mount
-    /// goes: it owns the mount, or the masters refuse its credential.
+    /// The keys of the mounts that have a keeper thread. The value is true once the mount no longer delays
+    /// serving the kubelet: this process owns it, or the masters refuse its credential.
     threads: Mutex<BTreeMap<String, bool>>,
     is_inheriting: AtomicBool,
     is_leaving: AtomicBool,
@@ -61,12 +61,12 @@ impl Keepers {
         self.is_inheriting.store(is_inheriting, Relaxed);
     }
 
-    /// Has all keepers save everything and return, although no successor wants their mounts yet.
+    /// Makes all keepers flush everything and return, although no successor wants their mounts yet.
     pub fn leave_all(&self) {
         self.is_leaving.store(true, Relaxed);
     }
 
-    /// Begins to mount.
+    /// Creates the record of a new mount, and starts its keeper.
     pub fn mount(self: &Arc<Self>, settings: &Settings, credential: &str) -> io::Result<(Record, Mounting)> {
         let ((record, owner), (tell, told)) = (self.records.add(settings, credential)?, oneshot::channel());
         let mut custody = MountCustody::new(self, &record);
@@ -112,7 +112,7 @@ impl Keepers {
             "--".into(),
             point.clone().into(),
         ]);
-        // A pod cannot mount again, so its mount waits long for a worker, even if its calls do not.
+        // A pod cannot remount, so the keeper waits long for a worker, even if the option `wait` is short.
         let wait = Duration::from_secs(options.wait_seconds().max(WAIT_DEFAULT).into());
         Ok(Plan { point, program: self.program.clone(), arguments, wait })
     }
@@ -153,7 +153,7 @@ impl MountCustody {
             (Ok(Departure::Left), _) => return tracing::info!("left to another process"),
             (Err(error), false) => {
                 tracing::error!(%error, "cannot take this mount over; trying again");
-                // Such a mount is of no use to anybody, so it shall not stall an upgrade.
+                // A mount whose credential is refused is useless, and must not stall an upgrade.
                 if self.is_refused() {
                     self.keepers.threads().insert(self.record.key().into(), true);
                 }
@@ -192,7 +192,8 @@ impl Drop for MountCustody {
 
 impl Custody for MountCustody {
     fn acquire(&mut self, is_ready: bool) -> bool {
-        // `hold` ends a mount only while it has locked owners out, so the mark is checked after the lock is taken.
+        // `hold` ends a mount only while it blocks the owner lock, so check `has_ended` after taking that
+        // lock.
         self.owner = self.record.own().filter(|_| !self.record.has_ended());
         if self.owner.is_some() {
             self.wish_to_own = None;

@@ -15,7 +15,7 @@ pub struct Presence {
 impl Presence {
     pub fn announce(state: &Path) -> io::Result<Presence> {
         let dir = private_directory(state.join("nodes"))?;
-        // Processes that start at once take turns.
+        // Serialize processes that start at the same time.
         let turn = fs::File::open(&dir)?;
         turn.lock()?;
         let mut rank = 0;

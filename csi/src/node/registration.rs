@@ -48,7 +48,7 @@ struct RegistrationStatus {
     error: String,
 }
 
-/// The body of each answer.
+/// The gRPC body that answers both registration calls.
 pub fn answer(driver: &str, endpoint: &Path) -> Arc<[u8]> {
     let info = PluginInfo {
         kind: "CSIPlugin".into(),
@@ -105,7 +105,7 @@ async fn converse(mut socket: UnixStream, answer: Arc<[u8]>) -> io::Result<()> {
     }
 }
 
-/// The request of `GetInfo` is empty.
+/// Logs the status in a `NotifyRegistrationStatus` request. A `GetInfo` request is empty, and logs nothing.
 fn log_status(request: &[u8]) {
     match RegistrationStatus::decode(request.get(PREFIX_BYTES..).unwrap_or_default()) {
         Ok(RegistrationStatus { is_registered: true, .. }) => {

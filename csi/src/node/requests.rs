@@ -27,7 +27,7 @@ fn invalid(why: impl std::fmt::Display) -> Status {
     Status::invalid_argument(format!("{why:#}"))
 }
 
-/// A path as the table of mounts has it.
+/// Validates a path, and normalizes it to its form in `mountinfo`.
 pub fn path(field: &str, text: &str) -> Result<PathBuf, Status> {
     require(&[(field, text)])?;
     let path = PathBuf::from(text);
@@ -37,7 +37,7 @@ pub fn path(field: &str, text: &str) -> Result<PathBuf, Status> {
     }
 }
 
-/// The part for file systems, and the access mode.
+/// Extracts the mount parameters and the access mode from a capability. Refuses block volumes.
 fn file_system(capability: Option<VolumeCapability>) -> Result<(MountVolume, i32), Status> {
     let VolumeCapability { block, mount, access_mode } =
         capability.ok_or_else(|| invalid("volume_capability is missing"))?;
@@ -48,7 +48,7 @@ fn file_system(capability: Option<VolumeCapability>) -> Result<(MountVolume, i32
     Ok((mount.ok_or_else(|| invalid("the access type is missing"))?, mode.value))
 }
 
-/// How to mount, and the text of the credential file.
+/// Validates a stage request. Returns the mount settings and the text of the credential file.
 pub fn stage(mut request: Stage) -> Result<(Settings, String), Status> {
     require(&[("volume_id", &request.volume_id)])?;
     let point = path("staging_target_path", &request.staging_target_path)?;
@@ -74,7 +74,7 @@ pub fn stage(mut request: Stage) -> Result<(Settings, String), Status> {
     Ok((Settings { volume: request.volume_id, point, root, options }, text))
 }
 
-/// The staging path, and the target. `node` is the name of this one.
+/// Validates a publish request. Returns the staging path and the target. `node` is this node's name.
 pub fn publish(request: Publish, node: &str) -> Result<(PathBuf, Target), Status> {
     require(&[("volume_id", &request.volume_id)])?;
     let target = path("target_path", &request.target_path)?;

@@ -1,4 +1,4 @@
-//! The two sockets by which the kubelet finds and calls the driver. A successor replaces them in one step each.
+//! The two sockets by which the kubelet finds and calls the driver. A successor replaces each atomically.
 
 use super::registration;
 use super::service::NodeService;
@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 
 struct Socket {
     path: PathBuf,
-    /// The inode that this process has put there, and the task that serves it.
+    /// The inode of the socket that this process has bound at `path`, and the task that serves it.
     own: Option<(u64, JoinHandle<()>)>,
 }
 
@@ -63,7 +63,7 @@ impl Sockets {
         Ok(Sockets { driver: driver.into(), service, calls, registration })
     }
 
-    /// Replaces both, unless they are of this process.
+    /// Replaces both sockets, unless this process already owns them.
     pub fn claim(&mut self) -> anyhow::Result<()> {
         if self.calls.is_own() && self.registration.is_own() {
             return Ok(());
@@ -75,7 +75,7 @@ impl Sockets {
         Ok(())
     }
 
-    /// Removes those that no successor has replaced. One that does so just now claims them again.
+    /// Removes the sockets that no successor has replaced. A successor that races with this binds them again.
     pub fn release(self) {
         for socket in [self.registration, self.calls].iter().filter(|socket| socket.is_own()) {
             let _ = fs::remove_file(&socket.path);

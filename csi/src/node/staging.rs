@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tonic::Status;
 
-/// The kubelet waits for two minutes, but shows no reason before it has an answer.
+/// Timeout for mounting. The kubelet would wait for two minutes, but shows no reason until it gets a reply.
 const MOUNTED_WITHIN: Duration = Duration::from_secs(20);
 /// How long `unstage` waits until written data is saved. After that, the worker goes on by itself.
 const SAVED_WITHIN: Duration = Duration::from_secs(20);
@@ -27,7 +27,7 @@ pub struct Staging {
     busy: Mutex<BTreeSet<PathBuf>>,
 }
 
-/// The right to change what is mounted at a path.
+/// An exclusive lock on mounting and unmounting at one path.
 struct Turn<'a>(&'a Staging, &'a Path);
 
 impl Drop for Turn<'_> {
@@ -80,7 +80,7 @@ impl Staging {
     /// The mount at a staging path; `None` if there is none, or if it is dead.
     ///
     /// # Errors
-    /// It lives, but a pod could not use it now.
+    /// The mount is alive, but a pod could not use it now.
     async fn working(&self, point: &Path) -> Result<Option<(Record, Settings)>, Status> {
         let Some(staged) = mounted_at(point)?.and_then(|entry| self.record_of(&entry)) else {
             return Ok(None);
@@ -104,7 +104,7 @@ impl Staging {
         let Some((_, staged)) = self.working(&settings.point).await? else {
             return self.mount(settings, credential).await.map(drop);
         };
-        // Other options take effect when the last pod of this node has gone.
+        // Changed mount options take effect only after the volume's last pod on this node has gone.
         if staged.volume == settings.volume
             && staged.options.is_read_only() == settings.options.is_read_only()
         {
@@ -136,7 +136,7 @@ impl Staging {
             Err(_) => format!("no master has answered for {} s", MOUNTED_WITHIN.as_secs()),
         };
         record.retire().map_err(failed("give up the mount at", point))?;
-        // With this code, the kubelet unstages the volume later, in case it was mounted after all.
+        // After `Unavailable`, the kubelet unstages the volume later, in case it was mounted after all.
         Err(Status::unavailable(format!("cannot mount volume {}: {why}", settings.volume)))
     }
 
@@ -165,7 +165,7 @@ impl Staging {
             return Ok(());
         }
         detach_all(point).await?;
-        // Copies of the mount in other namespaces would keep it alive.
+        // Stop the keeper explicitly: copies of the mount in other namespaces would keep it alive.
         records
             .iter()
             .try_for_each(|(record, _)| record.retire())
@@ -235,7 +235,7 @@ impl Staging {
             }
         }
         bind(&settings, &target.path, is_read_only).map_err(failed("bind the volume to", &target.path))?;
-        // If the staging path was unmounted meanwhile, that has bound a local directory.
+        // If the staging path was unmounted meanwhile, the bind mount shows a local directory.
         if mounted_at(&target.path)?.is_none() {
             calls::detach(&target.path).await.map_err(failed("unmount", &target.path))?;
             return Err(Status::aborted(format!("{} was unmounted meanwhile", point.display())));
@@ -257,7 +257,7 @@ impl Staging {
         let not_found = || Status::not_found(format!("volume {volume} is not mounted at {}", path.display()));
         let record =
             mounted_at(path)?.and_then(|entry| self.records.get(&entry.source)).ok_or_else(not_found)?;
-        // The record of a dead mount goes when a new pod gets another one.
+        // A dead mount's record is removed when a new pod gets a new mount, so the settings may be missing.
         match record.settings().ok() {
             Some(settings) if settings.volume != volume => Err(not_found()),
             settings => Ok((record, settings)),
@@ -271,7 +271,8 @@ fn bind(staged: &Settings, target: &Path, is_read_only: bool) -> io::Result<()> 
         _ if !is_read_only => return Ok(mount_bind(&staged.point, target)?),
         _ => {}
     }
-    // A change of flags does not reach the host's copy of a mount. So it is made where only this container sees the mount.
+    // A remount does not propagate to the host's copy of a mount. So set the flags on a private bind mount
+    // first, and bind that to the target.
     let private = std::env::temp_dir().join(format!("{:016x}", rand::random::<u64>()));
     std::fs::create_dir(&private)?;
     let mut flags = MountFlags::BIND | MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV;

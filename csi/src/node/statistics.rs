@@ -18,7 +18,7 @@ fn usage(unit: i32, total: u64, available: u64) -> VolumeUsage {
     VolumeUsage { available, total, used: total - available, unit }
 }
 
-/// `settings` is missing if the record is gone.
+/// Measures the volume at `path`. `settings` is `None` if the mount's record is gone.
 pub async fn of(path: &Path, record: &Record, settings: Option<&Settings>) -> VolumeStats {
     // The kubelet ignores the condition in an answer without any usage.
     let mut all = vec![usage(BYTES, 0, 0)];
@@ -28,7 +28,8 @@ pub async fn of(path: &Path, record: &Record, settings: Option<&Settings>) -> Vo
             false => anyhow!("the mount fails: {error}"),
         })?;
         all[0] = usage(BYTES, total, free);
-        // A mount repeats its last figures while the masters are silent, so this also tests them and the credential.
+        // `statfs` returns cached figures while the masters are unreachable, so this request also tests the
+        // masters and the credential.
         all.push(inodes(record, settings.context(HAS_ENDED)?).await.context("ask the masters")?);
         anyhow::Ok(())
     };

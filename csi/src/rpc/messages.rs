@@ -20,9 +20,8 @@ pub const VOLUME_MOUNT_GROUP: i32 = 6;
 pub const READER_MODES: [i32; 2] = [2, 3];
 /// The access mode of `ReadWriteOncePod`.
 pub const SINGLE_WRITER_MODE: i32 = 6;
-/// All access modes.
 pub const MODES: std::ops::RangeInclusive<i32> = 1..=7;
-/// The units of a usage.
+/// The units of a `VolumeUsage`.
 pub const BYTES: i32 = 1;
 pub const INODES: i32 = 2;
 

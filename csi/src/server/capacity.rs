@@ -5,7 +5,8 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-/// The limit begins when the directory has at most half of it. A file beside the directory records that for good.
+/// Whether the limit applies. It does from the first time that the directory uses at most half of it, which a
+/// marker file records permanently.
 pub fn applies(dir: &Path, limit: u64) -> io::Result<bool> {
     let mark = dir.with_extension("limited");
     if mark.exists() {

@@ -24,7 +24,7 @@ async fn statuses(server: &Server) -> anyhow::Result<Vec<Status>> {
     }
 }
 
-/// Why a stop has to wait, if it has.
+/// The reason why the server must not stop yet, if any.
 pub async fn objection(server: &Server, is_master: bool) -> anyhow::Result<Option<&'static str>> {
     let all = statuses(server).await?;
     Ok(match is_master {

@@ -20,9 +20,10 @@ use std::time::{Duration, Instant};
 const ANSWERED_WITHIN: Duration = Duration::from_secs(5);
 /// Without a verdict for this long, the cluster has stopped already or was uninstalled, and the server may stop, too.
 const SILENT_MAX: Duration = Duration::from_secs(30);
-/// The maintenance of a server that will not return. It only keeps a second one from stopping at the same time.
+/// Length of the maintenance of a server that will not return. It only keeps a second server from stopping at
+/// the same time.
 const LAST_MAINTENANCE: Duration = Duration::from_secs(60);
-/// The kubelet drops the output of a hook. This is that of the server, which `kubectl logs` shows.
+/// The server's standard error, which `kubectl logs` shows. The kubelet discards a hook's own output.
 const SERVER_LOG: &str = "/proc/1/fd/2";
 
 #[derive(clap::Args)]
@@ -60,7 +61,7 @@ impl Intent {
     }
 }
 
-/// Writes a line to the server's log, unless it is the last one again.
+/// Writes a line to the server's log, unless it repeats the previous line.
 fn tell(last: &mut String, line: String) {
     if *last != line
         && let Ok(mut log) = std::fs::File::options().append(true).open(SERVER_LOG)
@@ -111,7 +112,7 @@ impl Server {
                 Ok(api) => Intent::read(api).await.map_err(|error| format!("{error:#}")),
                 Err(error) => Err(format!("{error:#}")),
             };
-            // Without the API server, the verdict alone decides.
+            // Without the API server, the masters' verdict alone decides.
             let intent = intent.unwrap_or_else(|why| {
                 tell(
                     &mut told_of_api,
@@ -156,7 +157,7 @@ impl Server {
                 Some(Code::BadBody) => {
                     Ok(replicas::objection(self, self.is_master()).await?.map(String::from))
                 }
-                // It is no part of the cluster.
+                // The server is not a member of the cluster, so it may stop.
                 Some(Code::CredentialRemoved | Code::NoSuchStore | Code::BadArgument) => Ok(None),
                 Some(_) => Ok(Some(format!("{error:#}"))),
                 None => Err(error),

@@ -1,5 +1,5 @@
-//! Decides whether a request is carried out now. None begins while the mount is handed over. And a change that an earlier
-//! worker has begun is refused: nobody knows whether it has taken effect, and it must not do so twice.
+//! Admission control for FUSE requests. No request starts during a hand-over. A change that an earlier worker
+//! had started is refused: its outcome is unknown, and it must not be applied twice.
 
 use crate::fuse::metrics::Timing;
 use crate::journal::{Inherited, Journal, Kind, Record};
@@ -9,27 +9,28 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
-/// How often a closed gate looks whether requests are still in progress.
+/// Interval at which `close` checks for requests in progress.
 const LOOK_EVERY: Duration = Duration::from_millis(1);
 
-/// What becomes of a request if its worker ends before the answer.
+/// How a request is treated if its worker exits before the reply.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Repeat {
-    /// The next worker carries it out, but a hand-over waits for it.
+    /// The next worker repeats the request. A hand-over waits for it.
     Safe,
-    /// The same, and a hand-over does not wait: it can be a wait for a lock.
+    /// Like `Safe`, but a hand-over does not wait, since the request may be blocked on a file lock.
     Unawaited,
-    /// The next worker refuses it, and a hand-over waits for it.
+    /// The next worker refuses the request. A hand-over waits for it.
     Never,
-    /// Like `Safe`, and it is never refused: it frees something, and no program gets the answer.
+    /// Like `Safe`, but never refused: the request releases a handle, and no program sees the reply.
     Always,
 }
 
 pub struct Admission {
     journal: Arc<Journal>,
-    /// The requests that earlier workers have begun. A few were answered, and stay here.
+    /// Unrepeatable requests that earlier workers had started. The few that were already answered are never
+    /// removed.
     begun: Mutex<HashMap<u64, Record>>,
-    /// Whether each request is refused that an earlier worker has got: one of them may cause the crashes.
+    /// Whether to refuse all requests resent from earlier workers, because one of them may cause the crashes.
     refuses_resent: AtomicBool,
     in_progress: AtomicUsize,
     is_closed: AtomicBool,
@@ -45,7 +46,7 @@ impl Drop for InProgress {
     }
 }
 
-/// Drop it when the kernel has its answer.
+/// Marks a request as admitted. Drop it after the reply to the kernel.
 pub struct Ticket {
     _timing: Timing,
     _begun: Option<Record>,
@@ -101,7 +102,8 @@ impl Admission {
 
     fn pass_gate(self: &Arc<Self>) -> InProgress {
         loop {
-            // `close` accesses the two in the opposite order, so at least one of the threads sees what the other did.
+            // `close` accesses the counter and the flag in the opposite order, so at least one thread sees
+            // the other's write.
             self.in_progress.fetch_add(1, SeqCst);
             let in_progress = InProgress(self.clone());
             if !self.is_closed.load(SeqCst) {
@@ -113,8 +115,8 @@ impl Admission {
         }
     }
 
-    /// Stops new requests, and waits for those in progress. If that takes too long, the gate opens again: one of them may
-    /// wait for a page whose read stands there.
+    /// Blocks new requests, and waits for those in progress. After a timeout the gate reopens: a running
+    /// request may be waiting for a page whose read is blocked at the gate.
     pub async fn close(&self, within: Duration) -> Option<ClosedGate<'_>> {
         self.is_closed.store(true, SeqCst);
         let (closed, began) = (ClosedGate(self), Instant::now());

@@ -1,4 +1,4 @@
-//! Runs the operation for a request, and hands its result to what answers the kernel.
+//! Runs the operation for a FUSE request, and replies to the kernel with its result.
 
 use crate::fuse::admission::Ticket;
 use crate::kernel::{CallingProcess, EntryName, Errno, Outcome};
@@ -14,7 +14,6 @@ use fuser::{
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
-/// Any answer to the kernel.
 pub trait Reply: Send + 'static {
     fn fail(self, errno: Errno);
 }
@@ -61,7 +60,7 @@ impl Call<'_> {
         self.caller.finish(operation(self.mount.clone()), drop)
     }
 
-    /// Waits for an outcome. Answers with its error, or has `answer` answer with its value.
+    /// Awaits `outcome`, then replies with its error, or passes its value to the callback `answer`.
     pub fn answer<R: Reply, T>(
         self,
         reply: R,

@@ -6,11 +6,10 @@ use std::time::Instant;
 
 macro_rules! ops {
     ($($op:ident $name:literal)*) => {
-        /// A kind of request.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub(crate) enum Op { $($op),* }
 
-        /// The names of these kinds, as FUSE has them.
+        /// The FUSE names of the request kinds, indexed by `Op`.
         const OPS: &[&str] = &[$($name),*];
     };
 }
@@ -24,7 +23,7 @@ ops! {
     CopyFileRange "copy_file_range" Lseek "lseek" Releasedir "releasedir"
 }
 
-/// Times of the kernel's requests by kind.
+/// Latency histograms of the kernel's requests, by kind.
 #[derive(Debug)]
 pub struct Requests([SharedHistogram; OPS.len()]);
 
@@ -50,7 +49,7 @@ impl Requests {
 pub(crate) struct Timing(Option<(Arc<Requests>, Op, Instant)>);
 
 impl Timing {
-    /// Begins to measure, if there is a place for the result.
+    /// Starts the timer, if metrics are enabled.
     pub fn begin(requests: &Option<Arc<Requests>>, op: Op) -> Timing {
         Timing(requests.as_ref().map(|requests| (requests.clone(), op, Instant::now())))
     }

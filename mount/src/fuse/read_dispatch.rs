@@ -27,10 +27,9 @@ thread_local! {
     static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(vec![]) };
 }
 
-/// The answer to a read, and its ticket, which must be dropped after it.
+/// The reply to a read. Its ticket must be dropped after the reply is sent.
 type OpenRead = (ReplyData, Ticket);
 
-/// A read request of the kernel.
 #[derive(Clone, Copy)]
 pub struct ReadRequest {
     pub id: FileId,
@@ -40,7 +39,6 @@ pub struct ReadRequest {
     pub caller: CallingProcess,
 }
 
-/// Answers reads.
 pub struct Reads {
     mount: Arc<Mount>,
     runtime: Handle,
@@ -51,7 +49,7 @@ pub struct Reads {
 }
 
 impl Reads {
-    /// Must be called within a runtime, which carries out what has to wait for servers.
+    /// Must be called within a tokio runtime, which then runs the reads from servers.
     pub fn new(mount: Arc<Mount>) -> io::Result<Arc<Reads>> {
         let readers =
             Builder::new_current_thread().max_blocking_threads(READERS_MAX).thread_name("reader").build()?;

@@ -8,7 +8,7 @@ pub struct Settings {
     cache: Cache,
     /// Whether the kernel manages locks, since they hold only among programs of this machine.
     local_locks: bool,
-    /// Whether the kernel drops its pages of a range that is written past them (`FOPEN_DIRECT_IO`): since Linux 6.6.
+    /// Whether the kernel invalidates cached pages when a write bypasses them (`FOPEN_DIRECT_IO`): since Linux 6.6.
     drops_direct: bool,
 }
 
@@ -19,7 +19,7 @@ impl Settings {
 
     /// Requests features from the kernel, and records which it has.
     pub fn negotiate(&mut self, config: &mut KernelConfig, has_acls: bool) {
-        // `FUSE_ATOMIC_O_TRUNC` is not among them. With it, the kernel opens and empties a file by one
+        // `FUSE_ATOMIC_O_TRUNC` is deliberately not requested. With it, the kernel opens and empties a file by one
         // request, but still writes back changed pages of older mappings at the same time: old data would
         // reappear behind the new data. Nor is `FUSE_WRITEBACK_CACHE`: the kernel would trust its own lengths and
         // times of files, although other machines can have changed them.
@@ -33,7 +33,7 @@ impl Settings {
             InitFlags::FUSE_HANDLE_KILLPRIV_V2,
         ];
         for flag in wanted {
-            // Older kernels do not have all of them.
+            // Older kernels lack some of these features.
             let _ = config.add_capabilities(flag);
         }
         self.drops_direct = config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP).is_ok();
@@ -58,8 +58,7 @@ impl Settings {
             | if only_reads { FopenFlags::FOPEN_NOFLUSH } else { FopenFlags::empty() }
     }
 
-    /// How the kernel treats its pages for a new handle. It keeps them, since the mount drops those that are outdated.
-    /// These handles bypass them:
+    /// The page cache flags of a new handle. The kernel keeps cached pages, since the mount invalidates stale ones. These handles bypass the cache:
     ///
     /// - Appends. With the cache, the kernel would send two requests for a record that begins within a page
     ///   that is not cached, and others could append between them. It would also cache the record at what it

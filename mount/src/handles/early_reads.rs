@@ -1,4 +1,4 @@
-//! The first reads of files that were just opened.
+//! Prefetches the first bytes of a file while it is being opened.
 
 use crate::kernel::attr::times;
 use bytes::Bytes;
@@ -11,12 +11,12 @@ use tokio::task::JoinHandle;
 
 /// How many bytes are requested while a file is opened.
 pub const EARLY_BYTES: u32 = 64 * 1024;
-/// Beyond this number, the oldest are dropped. Each holds a buffer of up to 256 KiB, so they take 16 MiB at most.
+/// Maximum number of prefetched reads; the oldest is evicted. Each holds a buffer of up to 256 KiB, so they
+/// take 16 MiB at most.
 const READS_MAX: usize = 64;
 
-/// The first read of a file.
 pub enum FirstRead {
-    /// It was sent already.
+    /// The read was sent to a store during `open`.
     Sent(EarlyRead),
     /// The whole file was requested before it was opened.
     Ahead(JoinHandle<Option<Bytes>>),
@@ -43,12 +43,13 @@ pub fn version(attr: &Attr) -> Version {
     (times(attr), attr.length)
 }
 
-/// Those that no program has requested yet, the oldest first.
+/// Prefetched reads that no program has consumed yet, oldest first.
 #[derive(Default)]
 pub struct EarlyReads(Mutex<VecDeque<(FileId, Version, FirstRead)>>);
 
 impl EarlyReads {
-    /// A file was opened. Its other handles, if there are any, must see newer data than the first one.
+    /// Replaces the prefetched read of a file that was just opened. A later handle must not get data that was
+    /// fetched for an earlier one.
     pub fn replace(&self, attr: &Attr, read: Option<FirstRead>) {
         let mut reads = self.0.lock().expect("never poisoned");
         reads.retain(|(of, ..)| *of != attr.file);
@@ -58,26 +59,27 @@ impl EarlyReads {
         }
     }
 
-    /// The data of the file has changed, or a program wants to see whether it has.
+    /// Discards a file's prefetched read, because its data has changed or must be revalidated.
     pub fn forget(&self, file: FileId) {
         self.0.lock().expect("never poisoned").retain(|(of, ..)| *of != file);
     }
 
-    /// Other clients may change files whose contents this mount knows.
+    /// Discards all locally known contents, because other clients may now change these files.
     pub fn forget_known(&self) {
         let mut reads = self.0.lock().expect("never poisoned");
         reads.retain(|(.., read)| !matches!(read, FirstRead::Known(_)));
     }
 
-    /// The kernel gets these attributes. It would keep older data for as long as they do not change.
+    /// Discards a prefetched read that predates the attributes being sent to the kernel, which would cache
+    /// the stale data until they change again.
     pub fn check(&self, attr: &Attr) {
         let mut reads = self.0.lock().expect("never poisoned");
-        // While a file is overwritten again and again, its times tell nothing.
+        // The timestamps of a file that is being overwritten do not reflect each change.
         let is_steady = attr.device & OVERWRITING == 0;
         reads.retain(|(of, its, _)| *of != attr.file || is_steady && *its == version(attr));
     }
 
-    /// For the first read of a file.
+    /// Removes and returns a file's prefetched read.
     pub fn take(&self, file: FileId) -> Option<FirstRead> {
         let mut reads = self.0.lock().expect("never poisoned");
         let at = reads.iter().position(|(of, ..)| *of == file)?;

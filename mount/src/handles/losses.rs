@@ -13,7 +13,7 @@ use server::Server;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-/// The flags of a record.
+/// Flags in the journal record of a loss.
 const MAY_BE_CACHED: u64 = 1;
 const IS_TOLD_BY_MOUNT: u64 = 2;
 
@@ -25,7 +25,7 @@ pub struct Losses {
 #[derive(Default)]
 struct State {
     files: HashMap<FileId, Loss>,
-    /// The handles that were opened while their file had a loss, and have not returned it yet.
+    /// Handles that were opened after their file lost data, and have not reported the error yet.
     handles: HashMap<u64, (Errno, Record)>,
 }
 
@@ -50,7 +50,8 @@ impl Loss {
     }
 }
 
-/// An error for `fsync`. Drop it when the kernel has the answer: if the worker ends before, the next one must give the same.
+/// An error for `fsync` to return. Drop it after the reply: if the worker dies earlier, the next worker must
+/// return the same error.
 pub struct Telling {
     errno: Errno,
     _records: [Option<Record>; 2],
@@ -71,7 +72,7 @@ impl Losses {
         self.state.lock().expect("never poisoned")
     }
 
-    /// Continues with the losses that earlier workers have not told.
+    /// Restores the losses that earlier workers have not reported.
     pub(super) fn resume(&self, inherited: &mut Inherited) {
         let mut state = self.state();
         for (record, [file, errno, flags, pid, started], _) in inherited.take(Kind::Loss) {
@@ -83,7 +84,7 @@ impl Losses {
         }
     }
 
-    /// Data of a file is lost.
+    /// Records that data written to a file is lost.
     pub fn add(&self, file: FileId, errno: Errno) {
         let record = self.journal.add(Kind::Loss, &[file.0, errno.0 as u64, 0, 0, 0], &[]);
         let mut loss = Loss { record, errno, flags: 0, server: None };
@@ -95,30 +96,30 @@ impl Losses {
         state.files.insert(file, loss);
     }
 
-    /// The programs of a file take no locks. So nothing tells them that one has ended, and what they cache is outdated.
+    /// Records that the file's programs use no locks. They cannot notice that one of them has exited, and
+    /// that their caches are stale.
     pub fn set_may_be_cached(&self, file: FileId) {
         self.state().files.get_mut(&file).into_iter().for_each(|loss| loss.add_flags(MAY_BE_CACHED));
     }
 
-    /// A process of this server has ended without hearing of the loss of a file.
+    /// Records that a child of this forking server has exited without seeing the file's write error.
     pub fn set_server(&self, file: FileId, server: Server) {
         if let Some(loss) = self.state().files.get_mut(&file).filter(|loss| loss.flags & MAY_BE_CACHED != 0) {
             loss.set_server(Some(server));
         }
     }
 
-    /// A process has heard of the loss of a file by its own `close`.
+    /// Records that the process `pid` has received the file's write error from its own `close`.
     pub fn on_heard_by(&self, file: FileId, pid: u32) {
         let is_its = |loss: &&mut Loss| loss.server.is_some_and(|server| server.is(pid));
         self.state().files.get_mut(&file).filter(is_its).into_iter().for_each(|loss| loss.set_server(None));
     }
 
-    /// The server that takes the lost data of a file for written.
+    /// The forking server that still believes that the file's lost data was written.
     pub fn server(&self, file: FileId) -> Option<Server> {
         self.state().files.get(&file)?.server
     }
 
-    /// The files that have a loss.
     pub fn files(&self) -> Vec<FileId> {
         self.state().files.keys().copied().collect()
     }
@@ -131,7 +132,7 @@ impl Losses {
         }
     }
 
-    /// A file with these handles was emptied, so it does not matter any more that data for it was refused. The loss in a crash
+    /// Clears the errors of refused writes after a file was truncated to length 0. A loss in a crash (`EIO`)
     /// stays, since programs may have to recover.
     pub(super) fn on_emptied(&self, file: FileId, handles: &[u64]) {
         let mut state = self.state();
@@ -145,7 +146,8 @@ impl Losses {
         self.state().handles.remove(&handle);
     }
 
-    /// What `fsync` of a handle has to return. `failure` is the error of a handle that fails in any case.
+    /// Takes the error that `fsync` must return for a handle. `failure` is the error of a handle that fails
+    /// in any case.
     pub fn tell(&self, file: FileId, handle: u64, failure: Option<Errno>) -> Option<Telling> {
         let mut state = self.state();
         let (untold, record) = state.handles.remove(&handle).unzip();
@@ -153,7 +155,8 @@ impl Losses {
         Some(Telling { errno, _records: [record, state.files.remove(&file).map(|loss| loss.record)] })
     }
 
-    /// What a sync of the whole mount has to return. It returns each loss once, and leaves it to the file's own programs.
+    /// The error for a sync of the whole mount. Each loss is returned once, and stays pending for the file's
+    /// own `fsync`.
     pub fn tell_for_mount(&self) -> Option<Errno> {
         let mut errno = None;
         for loss in self.state().files.values_mut().filter(|loss| loss.flags & IS_TOLD_BY_MOUNT == 0) {

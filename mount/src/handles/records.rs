@@ -1,4 +1,4 @@
-//! The handles in the journal.
+//! Saves the open handles in the journal, and restores them.
 
 use super::{Handles, Lost, Open};
 use crate::journal::{Inherited, Kind, Record};
@@ -7,7 +7,7 @@ use common::{Code, FileId};
 use fuser::FileHandle;
 use std::collections::HashMap;
 
-/// An error in a record is 0 if there is none, one more than the code of a refusal, or else this.
+/// The journal encodes no error as 0, a refusal as its code plus 1, and any other error as this value.
 const OTHER_ERROR: u64 = u64::MAX;
 
 fn word_of(error: Error) -> u64 {
@@ -30,7 +30,7 @@ impl Handles {
         }
     }
 
-    /// Continues with the handles of the last worker, and returns them. `open` gets a file and the size of its chunks.
+    /// Restores the previous worker's handles, and returns them. `open` gets a file and the size of its chunks.
     pub fn resume(
         &self,
         inherited: &mut Inherited,

@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard};
 use tokio::task::JoinHandle;
 
-/// Beyond this number, the oldest files are dropped. So they take 32 MiB at most.
+/// Maximum number of prefetched files; the oldest is evicted. They take 32 MiB at most.
 const FILES_MAX: usize = 512;
 
 struct Read {
@@ -21,7 +21,7 @@ struct Read {
     data: JoinHandle<Option<Bytes>>,
 }
 
-/// The files that no program has opened yet, the oldest first.
+/// Prefetched files that no program has opened yet, the oldest first.
 #[derive(Default)]
 pub struct SmallFiles {
     reads: Mutex<VecDeque<Read>>,
@@ -39,8 +39,9 @@ impl SmallFiles {
         self.reads.lock().expect("never poisoned")
     }
 
-    /// A program opens such a file in this directory to read it. Returns its data, if that was read ahead, and reads the
-    /// files that will probably follow. `is_wanted` tells whether a program would ask for a file's data.
+    /// Called when a program opens a small sealed file for reading. Returns its prefetched data, if any, and
+    /// prefetches the files of the directory that will probably follow. `is_wanted` says whether a file is
+    /// worth prefetching.
     pub fn on_open(
         &self,
         client: &Client,
@@ -81,7 +82,7 @@ impl SmallFiles {
         reads.remove(at)
     }
 
-    /// A program here may change a file.
+    /// Discards the prefetched data of a file that a local program may change.
     pub fn forget(&self, file: FileId) {
         self.take(file);
     }

@@ -1,5 +1,5 @@
-//! Keeps in the journal what a crash of the worker would lose of an open file. The mark rises before each change, and falls
-//! only when no change is in progress, so it never says too little.
+//! A dirty mark in the journal for each open file: what a crash of the worker would lose. The mark is raised
+//! before each change, and lowered only when no change is in progress, so it never understates the loss.
 
 use crate::journal::{Inherited, Journal, Kind, Record};
 use client::Unsaved;
@@ -20,7 +20,7 @@ struct State {
     changes: u32,
 }
 
-/// A change of a file, until this is dropped.
+/// Counts a change of a file as in progress until it is dropped.
 pub struct Changing(Arc<UnsavedMark>);
 
 impl Drop for Changing {
@@ -29,7 +29,8 @@ impl Drop for Changing {
     }
 }
 
-/// The files of which the last worker has not saved something. Drop each record when its consequences are in the journal.
+/// The files for which the previous worker left unflushed changes. Drop each record only after the resulting
+/// loss is in the journal.
 pub fn inherit(inherited: &mut Inherited) -> impl Iterator<Item = (FileId, Unsaved, Record)> + use<> {
     let what = |is_data| if is_data == 0 { Unsaved::Time } else { Unsaved::Data };
     inherited
@@ -64,7 +65,7 @@ impl UnsavedMark {
         }
     }
 
-    /// A change begins that can leave this much unsaved.
+    /// Starts a change, and raises the dirty mark to at least `unsaved`.
     pub fn begin(self: &Arc<Self>, unsaved: Unsaved) -> Changing {
         let mut state = self.state();
         state.changes += 1;
@@ -73,7 +74,8 @@ impl UnsavedMark {
         Changing(self.clone())
     }
 
-    /// Lowers the mark to what `look` finds. Returns `false` if a change is in progress.
+    /// Lowers the dirty mark to the level that the callback returns. Returns `false` if a change is in
+    /// progress.
     pub fn settle(&self, look: impl FnOnce() -> Unsaved) -> bool {
         let mut state = self.state();
         if state.changes == 0 && state.mark.is_some() {

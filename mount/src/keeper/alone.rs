@@ -1,4 +1,4 @@
-//! The keeper of `cairn mount`, which has its mount from the beginning to the end.
+//! The standalone keeper of `cairn mount`, which never hands its mount to another keeper.
 
 use super::custody::{Connection, Custody, Wish};
 use super::sentinel::Sentinel;
@@ -16,7 +16,7 @@ pub struct Mounted {
 }
 
 impl Mounted {
-    /// Frees the directory. Programs can go on with the files that they have open, and what they write is sent soon.
+    /// Unmounts lazily. Programs can keep using their open files, and their writes are flushed soon.
     ///
     /// # Errors
     /// Another file system hides this one, or the kernel refuses.
@@ -31,7 +31,7 @@ impl Mounted {
     }
 }
 
-/// Has a worker mount, and keeps the mount until it ends. Calls `mounted` when the first worker serves. Must be called on the
+/// Starts a worker that mounts, and keeps the mount until it ends. Calls `mounted` when the first worker serves. Must be called on the
 /// main thread. The program in the plan must be that of this process, or an upgrade of it.
 ///
 /// # Errors

@@ -23,7 +23,7 @@ const FAILED: u8 = b'-';
 const ASKED_WITHIN: Duration = Duration::from_secs(5);
 /// Pause after an error of the socket, such as a lack of descriptors.
 const AGAIN: Duration = Duration::from_millis(100);
-/// A keeper answers earlier, unless it is stopped.
+/// Timeout for the keeper's reply. Only a keeper that a signal has stopped takes longer.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(90);
 const ANSWER_BYTES_MAX: u64 = 8192;
 
@@ -46,12 +46,12 @@ impl Asker {
             |why| [&[FAILED], why.as_bytes()].concat(),
             |program| [&[DONE], program.as_bytes()].concat(),
         );
-        // It may have been interrupted.
+        // The command may have been interrupted.
         let _ = self.0.write_all(&answer);
     }
 }
 
-/// Listens for the file system with this device, until the process ends.
+/// Listens for restart requests to the mount with this device number, until the process exits.
 pub fn listen(device: &str, asked: impl Fn(Asker) + Send + 'static) -> io::Result<()> {
     let name = format!("{}{:x}", prefix(device), client::boot_time().0);
     let listener = UnixListener::bind_addr(&SocketAddr::from_abstract_name(name)?)?;
@@ -119,7 +119,7 @@ impl KeeperConnection {
     /// Returns when a new worker serves the mount, with the path of its program.
     ///
     /// # Errors
-    /// The keeper's reason why it does not.
+    /// The keeper's reason why the restart has failed.
     pub fn restart(mut self) -> io::Result<String> {
         self.0.set_read_timeout(Some(ANSWERED_WITHIN))?;
         let mut answer = vec![];
@@ -134,13 +134,13 @@ impl KeeperConnection {
             )));
         }
         let (code, text) = answer.split_first().ok_or_else(|| io::Error::other("the mount has ended"))?;
-        // Root reads this, and any user can have mounted.
+        // Strip control characters: root's terminal shows this text, and any user's keeper can have sent it.
         let text = String::from_utf8_lossy(text).replace(char::is_control, " ");
         if *code == DONE { Ok(text) } else { Err(io::Error::other(text)) }
     }
 }
 
-/// Does not wait for a listener that accepts nobody.
+/// Connects without blocking, in case the listener never accepts.
 fn connect(name: &str) -> io::Result<UnixStream> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;

@@ -1,6 +1,6 @@
-//! How a mount passes from one keeper to another, as when the Kubernetes driver is replaced. The new keeper gets a copy of the
-//! connection, and lets a worker get ready. Then the old one has its worker hand the mount over, and leaves. The caller of each
-//! keeper provides the means by which they exclude each other.
+//! How a mount passes from one keeper to another, as when the Kubernetes driver is replaced. The new keeper
+//! gets a copy of the connection, and prepares a worker. Then the old keeper's worker hands the mount over,
+//! and the old keeper exits. The caller of each keeper provides the mutual exclusion, as a `MountLock`.
 
 use crate::kernel::connection::Device;
 use std::fs::File;
@@ -20,7 +20,7 @@ impl From<[OwnedFd; 2]> for Connection {
 }
 
 impl Connection {
-    /// The descriptors, from which another process can make a copy.
+    /// The descriptors to send to another process that needs a copy of the connection.
     pub fn descriptors(&self) -> [BorrowedFd<'_>; 2] {
         [self.journal.as_fd(), self.device.0.as_fd()]
     }
@@ -30,13 +30,13 @@ impl Connection {
         self.device.has_ended()
     }
 
-    /// Has the kernel queue the requests of a dead worker again, so that their programs can be killed. No keeper may have the
-    /// mount meanwhile.
+    /// Makes the kernel requeue a dead worker's requests, so that their programs can be killed. No keeper may
+    /// own the mount meanwhile.
     pub fn resend(&self) -> io::Result<()> {
         self.device.resend()
     }
 
-    /// Answers all waiting requests with errors. No keeper may have the mount, then or later.
+    /// Answers all waiting requests with errors. No keeper may own the mount, then or later.
     pub fn abandon(self) -> io::Result<()> {
         self.device.abandon()
     }
@@ -45,7 +45,6 @@ impl Connection {
 /// What a keeper shall do with its mount.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wish {
-    /// Go on.
     Keep,
     /// Save everything, and leave the mount to another keeper.
     Leave,
@@ -62,18 +61,19 @@ pub enum Departure {
     Left,
 }
 
-/// What a keeper asks and tells its caller.
+/// Mutual exclusion among the keepers of one mount, and callbacks to a keeper's caller.
 pub trait Custody {
     /// Tries to become the only keeper of an existing mount. With `is_ready`, a worker is waiting, so the present keeper should
     /// leave. This is called until it returns true. No other keeper may acquire the mount before this one has returned.
     fn acquire(&mut self, is_ready: bool) -> bool;
 
-    /// This keeper has made or acquired the mount. There is no connection if the kernel lets no other worker continue.
+    /// Called when this keeper has created or acquired the mount. `connection` is `None` if the kernel does
+    /// not support replacing workers.
     fn on_mounted(&mut self, connection: Option<Connection>) -> io::Result<()>;
 
-    /// A worker has begun to answer the kernel.
+    /// Called when a worker starts to serve the kernel's requests.
     fn on_serving(&mut self);
 
-    /// This is asked several times a second.
+    /// The keeper polls this several times a second.
     fn wish(&mut self) -> Wish;
 }

@@ -6,7 +6,7 @@ use std::path::{Component, Path, PathBuf};
 
 /// The variables whose paths the loader, the C library or the worker use, besides all that begin with `LD_`.
 const WITH_PATHS: [&str; 5] = ["GCONV_PATH", "HOSTALIASES", "LOCPATH", "TMPDIR", "TZDIR"];
-/// Linux follows no more symbolic links in one path.
+/// Linux's limit on symbolic links in the resolution of one path.
 const LINKS_MAX: usize = 40;
 
 /// Variables and their new values. `None` removes one.
@@ -34,7 +34,7 @@ pub fn without_mount(point: &Path) -> Changes {
     changes
 }
 
-/// Whether the kernel would pass `point` to resolve a path. This looks at nothing there.
+/// Whether resolving `path` would traverse `point`. Never accesses the mount itself.
 fn leads_into(path: &Path, point: &Path) -> bool {
     let Ok(mut path) = std::path::absolute(path) else { return false };
     'links: for _ in 0..LINKS_MAX {

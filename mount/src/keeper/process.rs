@@ -12,16 +12,17 @@ use std::process::{Child, Command, ExitStatus};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// A worker that has died but not ended counts as ended when none of its threads has run for this long.
+/// A killed worker that cannot finish exiting counts as exited once none of its threads has run for this
+/// long.
 const STUCK_AFTER: Duration = Duration::from_millis(100);
 
 /// How a worker has ended.
 pub struct End {
-    /// `None` if it is stuck: a thread waits for a page whose read only the next worker can answer.
+    /// `None` if the worker is stuck: a thread waits for a page whose read only the next worker can answer.
     pub status: Option<ExitStatus>,
-    /// What it has said, or else how it has ended.
+    /// The error that the worker reported, or else a description of its exit status.
     pub why: String,
-    /// Whether it has said why it cannot take the mount over.
+    /// Whether the worker reported an error before it began to serve.
     has_declined: bool,
 }
 
@@ -30,7 +31,7 @@ impl End {
         self.has_declined
     }
 
-    /// Whether the worker itself is to blame. A request may have caused that.
+    /// Whether the worker has failed on its own, possibly because of a request. `SIGKILL` does not count.
     pub fn is_crash(&self) -> bool {
         let is_failure = |status: ExitStatus| !status.success() && status.signal() != Some(libc::SIGKILL);
         !self.has_declined && self.status.is_some_and(is_failure)
@@ -40,21 +41,21 @@ impl End {
 pub struct WorkerProcess {
     child: Child,
     link: Arc<Link>,
-    /// Its directory in `/proc`, which may belong to another PID namespace.
+    /// The worker's directory in `/proc`, which may belong to another PID namespace.
     proc: Option<String>,
     error: Option<String>,
     has_served: bool,
-    /// Whether all of its messages have come.
+    /// Whether the worker has closed the link, and all its messages were received.
     is_silent: bool,
-    /// Whether it was asked to hand the mount over, and has not refused.
+    /// Whether the worker was asked to hand the mount over, and has not refused.
     is_handing_over: bool,
-    /// Since when it is known to be dead.
+    /// When the worker was first seen dead.
     dead_since: Option<Instant>,
 }
 
 impl WorkerProcess {
-    /// Starts a worker. `heard` gets its process id and each of its messages, and then `None`. The kernel ends the worker
-    /// together with the calling thread.
+    /// Starts a worker. `on_message` gets its process id with each message, and finally with `None`. The
+    /// kernel kills the worker when the calling thread exits.
     pub fn start(
         binary: &Path,
         arguments: &[OsString],
@@ -93,7 +94,7 @@ impl WorkerProcess {
         self.child.id()
     }
 
-    /// Sends a message. If the worker has ended, `end` tells.
+    /// Sends a message. Errors are ignored, since `poll_exit` detects a dead worker.
     pub fn tell(&self, code: u8, files: &[BorrowedFd]) {
         let _ = self.link.send(code, "", files);
     }
@@ -102,7 +103,8 @@ impl WorkerProcess {
         let _ = self.child.kill();
     }
 
-    /// Kills it, and leaves no zombie. It may not end before the next worker serves, so another thread waits.
+    /// Kills the worker, and reaps it on another thread: it may be unable to exit until the next worker
+    /// serves.
     pub fn dismiss(mut self) {
         self.kill();
         let _ = std::thread::Builder::new().name("reaper".into()).spawn(move || self.child.wait());
@@ -118,18 +120,18 @@ impl WorkerProcess {
         self.is_handing_over = false;
     }
 
-    /// Its number in `/proc` and the time of its start, which no other process has together.
+    /// The worker's pid in `/proc` and its start time, which together are unique.
     pub fn identity(&self) -> Option<[u64; 2]> {
         let proc = self.proc.as_ref()?;
         Some([proc.strip_prefix("/proc/")?.parse().ok()?, start_time(proc)?])
     }
 
-    /// Its program, which stays usable when an upgrade replaces the file.
+    /// Opens the worker's executable, which then stays usable when an upgrade replaces the file.
     pub fn binary(&self) -> Option<File> {
         File::open(format!("{}/exe", self.proc.as_ref()?)).ok()
     }
 
-    /// Whether a signal has stopped it.
+    /// Whether a signal such as `SIGSTOP` has stopped the worker.
     pub fn is_stopped(&self) -> bool {
         let status = self.proc.as_ref().and_then(|proc| fs::read_to_string(format!("{proc}/status")).ok());
         status.is_some_and(|status| field(&status, "State:").is_some_and(|state| state.starts_with('T')))
@@ -147,12 +149,12 @@ impl WorkerProcess {
         self.is_silent = true;
     }
 
-    /// Whether `end` will soon have a result.
+    /// Whether `poll_exit` will soon have a result.
     pub fn is_ending(&self) -> bool {
         self.is_silent || self.dead_since.is_some()
     }
 
-    /// How it has ended, once it can neither take a request nor change the journal.
+    /// Returns how the worker has exited, once it can neither take a request nor change the journal.
     pub fn end(&mut self) -> Option<End> {
         let status = self.child.try_wait().ok().flatten();
         let is_dead = status.is_some() || self.proc.as_deref().is_some_and(is_stuck);
@@ -179,7 +181,7 @@ impl ForeignWorker {
         ForeignWorker { identity, stuck_since: None }
     }
 
-    /// Whether it can neither take a request nor change the journal.
+    /// Whether the worker can neither take a request nor change the journal.
     pub fn has_ended(&mut self) -> bool {
         let proc = format!("/proc/{}", self.identity[0]);
         self.stuck_since = is_stuck(&proc).then(|| self.stuck_since.unwrap_or_else(Instant::now));

@@ -20,7 +20,7 @@ pub struct Sentinel {
 }
 
 impl Sentinel {
-    /// Watches over the file system with this device, as in `mountinfo`.
+    /// Starts the sentinel for the mount with this device number, as in `mountinfo`.
     ///
     /// # Errors
     /// There is no shell, or the control files of FUSE cannot be reached.
@@ -37,10 +37,11 @@ impl Sentinel {
     }
 }
 
-/// An open file stays with its connection, also if a later mount gets the same number.
+/// Opens the connection's `abort` file. The descriptor stays bound to this connection, even if a later mount
+/// reuses the number.
 fn open_abort_file(number: &str) -> io::Result<File> {
     File::options().write(true).open(format!("/sys/fs/fuse/connections/{number}/abort")).or_else(|_| {
-        // Without systemd, the control files are seldom mounted. Root can have them without a mount point.
+        // Without systemd, `fusectl` is seldom mounted. Root can open it without a mount point.
         let context = rustix::mount::fsopen("fusectl", FsOpenFlags::FSOPEN_CLOEXEC)?;
         rustix::mount::fsconfig_create(&context)?;
         let root = rustix::mount::fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, MountAttrFlags::empty())?;

@@ -2,21 +2,23 @@
 
 use std::time::{Duration, Instant};
 
-/// The pause after a worker that could not take over. What has made it fail, such as a full disk of the masters, needs time.
+/// Retry delay after a worker has failed to take over. The cause, such as a full disk of the masters, needs
+/// time to clear.
 const START_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 pub struct Vacancy {
     since: Instant,
     /// Whether the last worker has handed the mount over.
     is_planned: bool,
-    /// When and why the last attempt to fill it has failed.
+    /// When and why a new worker last failed to take over.
     failure: Option<(Instant, String)>,
 }
 
 /// What the keeper has to do about a vacancy.
 pub enum Due {
     Nothing,
-    /// Fail the calls that wait, as a worker would whose masters are silent. A restart must not cost the mount.
+    /// Fail the waiting requests, as a worker does whose masters are unreachable. A planned restart must not
+    /// end the mount.
     RefuseCalls,
     /// End the mount, for this reason.
     End(String),
@@ -27,7 +29,8 @@ impl Vacancy {
         Vacancy { since: Instant::now(), is_planned, failure: None }
     }
 
-    /// A worker could not take over. Returns whether its reason differs from that of the last one.
+    /// Records that a worker has failed to take over. Returns whether the reason differs from the previous
+    /// failure's.
     pub fn on_failure(&mut self, why: &str) -> bool {
         self.failure.replace((Instant::now(), why.into())).is_none_or(|(_, last)| last != why)
     }
@@ -36,7 +39,7 @@ impl Vacancy {
         self.failure.as_ref().is_none_or(|(at, _)| at.elapsed() >= START_AGAIN_AFTER)
     }
 
-    /// `wait` is how long programs may wait.
+    /// The action that is due now. `wait` is how long programs may wait for a worker.
     pub fn due(&mut self, wait: Duration) -> Due {
         if self.since.elapsed() <= wait {
             return Due::Nothing;

@@ -15,8 +15,8 @@ const BLOCK_SIZE: u32 = 128 * 1024;
 #[derive(Clone, Debug)]
 pub struct KernelAttr {
     pub attr: Attr,
-    /// The log time at which the masters have read them. With 0, the kernel keeps them only if their directory
-    /// is delegated.
+    /// The log time at which the masters read the attributes. With 0, the kernel caches them only if their
+    /// directory is delegated.
     pub read_ns: u64,
     /// Whether length and times are current. Otherwise the kernel has to ask again if it needs attributes.
     pub is_exact: bool,
@@ -37,8 +37,8 @@ impl KernelAttr {
         KernelAttr { age, ..self }
     }
 
-    /// Decides what keeps an answer of the masters right. No cache has a delegated directory, so there it is the
-    /// delegation, if it was held since before the question.
+    /// Chooses what keeps these attributes valid in the kernel's cache. Cache leases do not cover a delegated
+    /// directory; the delegation does, if it was held since before the request.
     pub fn read_under(self, was_delegated: bool) -> KernelAttr {
         match self.read_ns {
             _ if was_delegated => KernelAttr { read_ns: 0, ..self },
@@ -72,7 +72,6 @@ pub fn written_at(attr: &mut Attr, time_ns: Option<i64>) {
     }
 }
 
-/// The kernel's type for a kind of file.
 pub fn file_type(kind: FileKind) -> FileType {
     match kind {
         FileKind::File => FileType::RegularFile,
@@ -111,7 +110,7 @@ pub fn exact_nanos(time: SystemTime) -> Option<i64> {
     }
 }
 
-/// The same, or the nearest that can be stored.
+/// Like `exact_nanos`, but clamps a time that is out of range.
 pub fn nanos(time: SystemTime) -> i64 {
     exact_nanos(time).unwrap_or(if time > SystemTime::UNIX_EPOCH { i64::MAX } else { -i64::MAX })
 }
@@ -161,7 +160,6 @@ pub fn rejected_attr(attr: &Attr) -> FileAttr {
     FileAttr { size: u64::MAX, ..file_attr(attr) }
 }
 
-/// All attributes, in the kernel's form.
 pub fn file_attr(attr: &Attr) -> FileAttr {
     FileAttr {
         ino: INodeNo(attr.file.0),

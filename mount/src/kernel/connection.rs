@@ -8,9 +8,9 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
-/// In the id of a request: the kernel has sent it to an earlier worker.
+/// Flag in a request id: the kernel had already sent this request to an earlier worker.
 const RESENT: u64 = 1 << 63;
-/// Numbers of the protocol: requests, and the notification that has the kernel send unanswered ones again.
+/// FUSE opcodes, and the code of the notification that makes the kernel resend unanswered requests.
 const INIT: u32 = 26;
 const WITHOUT_ANSWER: [u32; 3] = [2, 36, 42];
 const RELEASES: [u32; 2] = [18, 29];
@@ -29,14 +29,14 @@ pub fn request_id(request: &fuser::Request) -> (u64, bool) {
     (id & !RESENT, id & RESENT != 0)
 }
 
-/// What the kernel says in `INIT`.
+/// The protocol version and features that the kernel offers in `INIT`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Offer {
     pub version: (u32, u32),
     pub features: u64,
 }
 
-/// What counts for later workers of the answer to `INIT`.
+/// The parts of the reply to `INIT` that later workers must match.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Terms {
     pub features: u64,
@@ -46,7 +46,7 @@ pub struct Terms {
 impl Offer {
     pub fn of(config: &KernelConfig) -> Offer {
         let (version, features) = (config.kernel_abi(), config.capabilities());
-        // The library hides this flag, which says that there are more than 32.
+        // fuser hides `FUSE_INIT_EXT`, which signals more than 32 feature bits.
         let extended = if features.bits() >> 32 == 0 { InitFlags::empty() } else { InitFlags::FUSE_INIT_EXT };
         Offer { version: (version.0, version.1), features: (features | extended).bits() }
     }
@@ -56,12 +56,12 @@ impl Offer {
         self.features & InitFlags::FUSE_HAS_RESEND.bits() != 0
     }
 
-    /// Whether the kernel can be made to look a name up again without dropping it: since Linux 6.5, and 6.1.111.
+    /// Whether the kernel can be made to look a name up again without invalidating its dentry: since Linux 6.5, and 6.1.111.
     pub fn can_expire_names(&self) -> bool {
         self.features & InitFlags::FUSE_HAS_EXPIRE_ONLY.bits() != 0
     }
 
-    /// The offer for a later worker, which may want features that the kernel was not asked for.
+    /// Restricts the offer to the negotiated features, since a later worker's build may want more.
     pub fn limited_to(self, terms: Terms) -> Offer {
         let unasked = InitFlags::FUSE_INIT_EXT | InitFlags::FUSE_HAS_EXPIRE_ONLY | InitFlags::FUSE_HAS_RESEND;
         Offer { features: self.features & (terms.features | unasked.bits()), ..self }
@@ -84,7 +84,8 @@ fn number_at(message: &[u8], offset: usize) -> u32 {
     u32::from_ne_bytes(message[offset..][..4].try_into().expect("four bytes"))
 }
 
-/// A session on a connection whose `INIT` was answered before, and what the file system would answer to this offer.
+/// Starts a session on a connection whose `INIT` is already answered. Also returns the terms with which
+/// `file_system` accepts `offer`.
 pub fn join<F: Filesystem>(
     file_system: F,
     device: BorrowedFd,
@@ -126,13 +127,13 @@ impl Device {
         Ok(rustix::io::write(&self.0, &header).map(drop)?)
     }
 
-    /// Has the kernel queue all unanswered requests again. No worker may take or answer any meanwhile.
+    /// Makes the kernel requeue all unanswered requests. No worker may take or answer any meanwhile.
     pub fn resend(&self) -> io::Result<()> {
         self.write_header(NOTIFY_RESEND, &[0; 8])
     }
 
-    /// Answers all unanswered requests with `EIO`. A dead worker may need that to end, and the connection lasts as long as it
-    /// does.
+    /// Fails all unanswered requests with `EIO`. A killed worker may be unable to exit until then, and would
+    /// keep the connection open.
     pub fn abandon(&self) -> io::Result<()> {
         let refused = self.resend().and_then(|()| self.refuse_all(&[], &LAST_REQUEST_WITHIN));
         refused.or_else(|error| if self.has_ended() { Ok(()) } else { Err(error) })
@@ -141,9 +142,9 @@ impl Device {
     /// Answers the requests for which programs wait with `EIO`, while no worker serves. Those that release a handle stay for the
     /// next worker.
     pub fn refuse_waiting(&self) -> io::Result<()> {
-        // To wait for further requests would let a program that keeps calling hold the keeper here.
+        // Do not wait for further requests: a busy program could keep the keeper here for ever.
         let refused = self.refuse_all(&RELEASES, &Timespec::default());
-        // Workers share this setting.
+        // Restore blocking mode, since workers share this open file description.
         rustix::io::ioctl_fionbio(&self.0, false)?;
         refused.and_then(|()| self.resend())
     }
@@ -158,7 +159,7 @@ impl Device {
             if rustix::io::read(&self.0, &mut request).is_ok()
                 && !WITHOUT_ANSWER.iter().chain(spared).any(|kind| *kind == number_at(&request, 4))
             {
-                // Its program may have been killed.
+                // The write fails if the request's program was killed.
                 let _ = self.write_header(-libc::EIO, &request[8..16]);
             }
         }

@@ -1,4 +1,4 @@
-//! What a mount tells the commands of its machine, so that they can turn a path through it into a path in the cluster.
+//! Describes a mount to local `cairn` commands, so that they can translate a path in the mount into a path in the cluster.
 
 use client::Client;
 use common::{ClusterId, FileId};
@@ -10,13 +10,12 @@ use std::path::{Path, PathBuf};
 
 /// The extended attribute that contains the identity. Each inode has it, but none lists it, so that no program copies it.
 pub(crate) const IDENTITY_XATTR: &str = "system.cairn.mount";
-/// Linux allows no longer value of an extended attribute.
+/// Linux's limit on the value of an extended attribute.
 const VALUE_BYTES_MAX: usize = 64 * 1024;
 
-/// What is mounted. Every user of the mount can read this, so it contains no secret.
+/// The cluster and directory behind a mount. Every user of the mount can read this, so it contains no secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The cluster.
     pub cluster: ClusterId,
     /// The mounted directory. Its inode number is 1, whereas that of every other file is its id.
     pub root_id: FileId,
@@ -39,7 +38,7 @@ impl Identity {
         }
     }
 
-    /// Asks the mount at a directory, which answers without the masters. Mounts of earlier builds have no identity.
+    /// Reads the identity of the mount at `point`, without contacting the masters. Mounts of earlier builds have no identity.
     pub fn of_mount(point: &Path) -> io::Result<Option<Identity>> {
         let mut value = vec![0; VALUE_BYTES_MAX];
         match rustix::fs::getxattr(point, IDENTITY_XATTR, &mut value[..]) {

@@ -5,14 +5,14 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 
-/// It has no permits, and is closed when the program gets a signal.
+/// A semaphore without permits, which is closed when the program gets a signal.
 type Signal = Arc<Semaphore>;
 
 tokio::task_local! {
     static SIGNAL: Signal;
 }
 
-/// The requests that a signal ends, by their ids.
+/// The interruptible requests in progress, by request id.
 #[derive(Default)]
 pub struct Interrupts(Mutex<HashMap<u64, Signal>>);
 
@@ -47,13 +47,14 @@ impl Interrupts {
         })
     }
 
-    /// The program that waits for a request has got a signal.
+    /// Interrupts a request, because its program has got a signal.
     pub fn interrupt(&self, request: u64) {
         self.signals().get(&request).inspect(|signal| signal.close());
     }
 }
 
-/// Waits for something, unless the program is interrupted. The kernel begins the call anew if the program wants that.
+/// Awaits a future, or returns `EINTR` when the program gets a signal. The kernel restarts the system call if
+/// the program wants that.
 pub async fn interruptible<T>(what: impl Future<Output = T>) -> Outcome<T> {
     let signal = SIGNAL.get();
     tokio::select! {

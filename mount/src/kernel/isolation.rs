@@ -13,7 +13,7 @@ use std::sync::mpsc::{Sender, channel};
 
 /// `FUSE_DEV_IOC_CLONE`
 const CLONE: rustix::ioctl::Opcode = rustix::ioctl::opcode::read::<u32>(229, 0);
-/// So many threads wait for further notifications. Others end.
+/// Maximum number of idle notifier threads. Further ones exit.
 const IDLE_MAX: usize = 8;
 
 type Job = Box<dyn FnOnce() + Send>;
@@ -40,7 +40,7 @@ impl Isolation {
         let idle = self.idle.lock().expect("never poisoned").pop();
         let Some(thread) = idle.or_else(|| self.start_thread()) else { return notify() };
         let (tell, told) = channel();
-        // `notify` comes back, since it may own descriptors that only this thread can close.
+        // Send `notify` back to the caller: it may own descriptors that the isolated thread cannot close.
         let job = move || drop(tell.send((notify(), notify)));
         thread.send(Box::new(job)).expect("a thread runs as long as it has a sender");
         let (outcome, _notify) = told.recv().map_err(io::Error::other)?;
@@ -51,7 +51,7 @@ impl Isolation {
         outcome
     }
 
-    /// Without a thread, the caller notifies by itself.
+    /// Starts an isolated thread. On `None`, the caller sends the notification itself.
     fn start_thread(&self) -> Option<Sender<Job>> {
         let (clone, number, (sender, jobs)) =
             (self.clone.as_ref()?.as_raw_fd(), self.number, channel::<Job>());

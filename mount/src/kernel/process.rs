@@ -1,5 +1,5 @@
-//! What the mount needs to know about the program that made a request, and the kernel does not tell: whether a signal
-//! kills it, and by which system call it asks. The mount reads both in `/proc`, if it can see the program there.
+//! Facts about the calling program that FUSE does not provide: whether a signal is killing it, and which
+//! system call it is in. The mount reads both from `/proc`, if the program is visible there.
 
 use crate::kernel::errno::{Errno, Outcome};
 use std::future::{Future, pending};
@@ -10,13 +10,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
-/// The signals of a program that waits for a request are read this often, from the second time on. Most requests take
-/// less time.
+/// Interval at which the signals of a waiting program are polled, from the second tick on. Most requests
+/// finish sooner.
 const TICK: Duration = Duration::from_millis(100);
-/// A program that was killed still waits this long for each file with unwritten data that the kernel closes
-/// for it: mostly that is written by then, and other machines see it.
+/// How long the exit of a killed program waits for each file with unflushed data. The flush usually finishes
+/// by then, so other machines see the data.
 const KILLED_CLOSES: Duration = Duration::from_secs(2);
-/// The same for a program that has ended by itself. The kernel no longer accepts signals for it.
+/// Like `KILLED_CLOSES`, for a program that exits by itself. The kernel no longer delivers signals to it.
 const ENDED_CLOSES: Duration = Duration::from_secs(30);
 /// Signals that do not end a program that has no handler for them.
 const HARMLESS: [i32; 8] = [
@@ -29,10 +29,10 @@ const HARMLESS: [i32; 8] = [
     libc::SIGURG,
     libc::SIGWINCH,
 ];
-/// A thread is shown in its system call once it sleeps, shortly after its request. The mount reads this often
-/// ...
+/// Attempts to read a thread's system call. `/proc` shows it only once the thread sleeps, shortly after its
+/// request.
 const LOOKS: u32 = 40;
-/// ... at this interval.
+/// Pause between two attempts to read a thread's system call.
 const LOOKS_APART: Duration = Duration::from_micros(50);
 
 /// A thread of a program; 0 if it is in another PID namespace than the mount.
@@ -65,7 +65,7 @@ impl CallingProcess {
         is_seen.then(|| std::fs::read_to_string(format!("/proc/{}/{file}", self.0)).ok()).flatten()
     }
 
-    /// Whether it renames something; `None` if that is not known.
+    /// Whether the thread is in a rename system call; `None` if that is unknown.
     pub fn renames(self) -> Option<bool> {
         let call = self.system_call()?;
         #[cfg(target_arch = "x86_64")]
@@ -75,7 +75,7 @@ impl CallingProcess {
         Some(is_first || [libc::SYS_renameat, libc::SYS_renameat2].contains(&call))
     }
 
-    /// Whether it asks for the attributes of a file, as far as that can be seen.
+    /// Whether the thread is in a system call of the `stat` family; `false` if that is unknown.
     pub async fn calls_stat(self) -> bool {
         let Ok(Some(call)) = tokio::task::spawn_blocking(move || self.system_call()).await else {
             return false;
@@ -87,7 +87,7 @@ impl CallingProcess {
         [libc::SYS_fstat, libc::SYS_newfstatat, libc::SYS_statx].contains(&call)
     }
 
-    /// Whether this is one of its supplementary groups, as far as that can be seen.
+    /// Whether `group` is a supplementary group of the thread; `false` if that is unknown.
     pub async fn is_in(self, group: u32) -> bool {
         let status =
             tokio::task::spawn_blocking(move || self.look("status")).await.ok().flatten().unwrap_or_default();
@@ -95,7 +95,7 @@ impl CallingProcess {
         groups.split_whitespace().any(|its| its.parse() == Ok(group))
     }
 
-    /// The number of its present system call.
+    /// The number of the thread's current system call.
     fn system_call(self) -> Option<i64> {
         for _ in 0..LOOKS {
             let line = self.look("syscall")?;
@@ -107,14 +107,14 @@ impl CallingProcess {
         None
     }
 
-    /// Its signals now. This can block while the program exits, until the mount has answered other requests,
-    /// so it must not run on a thread that answers any.
+    /// Reads the thread's signals. While the program exits, this can block until the mount has answered other
+    /// requests, so it must not run on a thread that serves requests.
     fn signals(self) -> Option<Signals> {
         self.look("status").map(|status| Signals::of(&status))
     }
 
-    /// Whether `is_over`, which gets the program's signals and how long it has waited. Does not return if it
-    /// has no signals here.
+    /// Evaluates `is_over` for the program's current signals and waiting time. Never returns if the signals
+    /// cannot be read.
     async fn looks(self, is_over: fn(&Signals, Duration) -> bool, waited: Duration) -> bool {
         match tokio::task::spawn_blocking(move || self.signals()).await {
             Ok(Some(signals)) => is_over(&signals, waited),
@@ -144,7 +144,7 @@ impl CallingProcess {
         self.finish_unless(|signals, _| signals.kill(), Running::new(what), unused)
     }
 
-    /// The same for the close of a file, which the kernel also requests for programs that have ended.
+    /// Like `finish`, for the close of a file, which the kernel also requests for programs that have ended.
     pub fn finish_close(
         self,
         what: impl Future<Output = Outcome<()>> + Send + 'static,
@@ -174,7 +174,7 @@ impl CallingProcess {
 /// A request that is being carried out.
 struct Running<T> {
     request: Arc<Request>,
-    /// On the heap, since it is large, and each move would copy it.
+    /// Boxed, since the future is large, and each move would copy it.
     what: Pin<Box<dyn Future<Output = Outcome<T>> + Send>>,
 }
 
@@ -187,7 +187,7 @@ impl<T: Send + 'static> Running<T> {
 
 /// Wakes all waiting requests every `TICK`. A timer for each request would wake a thread for each.
 struct Ticks {
-    /// Whether the thread runs that does so.
+    /// Whether the ticker thread is running.
     runs: AtomicBool,
     /// Whether any request has waited since the last tick.
     is_awaited: AtomicBool,
@@ -209,7 +209,7 @@ impl Ticks {
         tick.await;
     }
 
-    /// Ends when no request has waited for a while.
+    /// The ticker thread, which exits after a tick without waiting requests.
     fn run(&self) {
         loop {
             std::thread::sleep(TICK);
@@ -228,9 +228,9 @@ impl Ticks {
 /// The signals of a thread, by its `/proc/PID/status`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Signals {
-    /// Pending ones that are neither blocked nor ignored, as a bit mask.
+    /// Pending signals that are neither blocked nor ignored, as a bit mask.
     pending: u64,
-    /// Those for which the program has a handler.
+    /// Signals for which the program has a handler.
     handled: u64,
     /// The program has given its memory back: it is exiting.
     exits: bool,
@@ -249,14 +249,14 @@ impl Signals {
         }
     }
 
-    /// Whether they end the program. It does not hear of those that it handles before its call returns, as on
-    /// other file systems: programs do not expect `EINTR` from a file.
+    /// Whether a pending signal kills the program. Handled signals are delivered only after the call returns,
+    /// as on other file systems: programs do not expect `EINTR` from a file.
     fn kill(&self) -> bool {
         let harmless = HARMLESS.iter().fold(0, |all, signal| all | 1 << (signal - 1));
         self.pending & !self.handled & !harmless != 0
     }
 
-    /// Whether a program that has waited this long for the close of a file need not wait on.
+    /// Whether a program that has waited this long in `close` should stop waiting.
     fn end_close(&self, waited: Duration) -> bool {
         match (self.exits, self.kill()) {
             (true, killed) => waited >= if killed { KILLED_CLOSES } else { ENDED_CLOSES },
@@ -277,7 +277,7 @@ tokio::task_local! {
     static REQUEST: Arc<Request>;
 }
 
-/// Returns when the program is killed that waits for this task's request.
+/// Returns when the program that waits for this task's request is killed.
 async fn abandoned() {
     let Ok(request) = REQUEST.try_with(Arc::clone) else { return pending().await };
     let on_abandoned = request.on_abandoned.notified();
@@ -288,14 +288,14 @@ async fn abandoned() {
     }
 }
 
-/// Fails if the program that made the request was killed. Others may have changed the file since.
+/// Fails if the program that made the request was killed. Other programs may have changed the file since.
 pub fn check_wanted() -> Outcome<()> {
     let is_abandoned = REQUEST.try_with(|request| request.is_abandoned.load(Ordering::Acquire));
     if is_abandoned.unwrap_or(false) { Err(Errno::EINTR) } else { Ok(()) }
 }
 
-/// Sends a change to the masters, and gives up when the program that wants it is killed: once the program has
-/// ended, others may make changes, and this one must not come after them.
+/// Sends a change to the masters, and gives up when the calling program is killed: the change must not
+/// overwrite later changes by other programs.
 pub async fn while_wanted<T>(change: impl Future<Output = client::Result<T>>) -> client::Result<T> {
     let began = Instant::now();
     tokio::select! {
@@ -381,8 +381,7 @@ mod tests {
         assert!(!ends(&[], true, KILLED_CLOSES) && ends(&[], true, long));
     }
 
-    /// What becomes of a request of a program that is killed while it waits: first what the program gets,
-    /// then the rest.
+    /// The killed program gets `EINTR` at once, and its request finishes in the background.
     #[tokio::test]
     async fn a_killed_program_does_not_wait_and_its_request_goes_on() {
         const LIMIT: Duration = Duration::from_secs(20);

@@ -10,12 +10,12 @@ use std::process::Command;
 
 /// Unmounts without a request to the file system.
 pub(crate) struct Unmounter {
-    /// As it was mounted.
+    /// The `mountinfo` entry at the time of mounting.
     own: MountEntry,
 }
 
 impl Unmounter {
-    /// For a file system that was just mounted on this directory.
+    /// Identifies the file system that was just mounted on `point`.
     pub(crate) fn new(point: &Path) -> io::Result<Unmounter> {
         let own = kernel::fuse_mount_at(point)?;
         Ok(Unmounter { own: own.ok_or_else(kernel::not_listed)? })
@@ -26,7 +26,7 @@ impl Unmounter {
         &self.own.device
     }
 
-    /// Frees the directory. Programs can go on with the files that they have open.
+    /// Unmounts lazily. Programs can go on with the files that they have open.
     ///
     /// # Errors
     /// Another file system hides this one, or the kernel refuses.
@@ -45,7 +45,7 @@ impl Unmounter {
     }
 }
 
-/// Has the program unmount that lets ordinary users mount. The library fuser chooses it in the same way.
+/// Unmounts through the setuid helper `fusermount3`, which is located as fuser does it.
 fn unmount_as_user(point: &Path) -> io::Result<()> {
     let named = std::env::var_os("FUSERMOUNT_PATH");
     for program in named.into_iter().chain(["fusermount3", "fusermount", "/bin/fusermount3"].map(Into::into))

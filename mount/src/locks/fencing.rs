@@ -11,8 +11,7 @@ fn id_of([low, high]: [u64; 2]) -> ClientId {
 }
 
 impl Locks {
-    /// Makes the stores refuse the writes that the last worker may still have on their way, and chooses the ids for those of
-    /// this one. Call it before the first write, and before `resume`.
+    /// Makes the stores refuse the writes that the last worker may still have on their way, and chooses the ids for this worker's writes. Call it before the first write, and before `resume`.
     ///
     /// # Errors
     /// The masters do not answer. Nothing has left the journal then.
@@ -23,13 +22,14 @@ impl Locks {
     ) -> client::Result<()> {
         let earlier: Vec<WriterIds> =
             inherited.look(Kind::Writer).into_iter().map(id_of).map(WriterIds::of).collect();
-        // A file is marked before its data is sent, and until the stores have answered.
+        // Writes can be in flight only if a file is marked dirty: the mark is set before sending, and stays
+        // until the stores reply.
         if !inherited.look::<0>(Kind::Unsaved).is_empty() {
             for ids in &earlier {
                 self.client.fence_writes(*ids).await?;
             }
         }
-        // Only ids of the holder's family are fenced with it.
+        // Derive the writer ids from the lease holder, since only such ids are fenced along with it.
         let holder = inherited.look(Kind::Lease).pop().map(id_of);
         let ids = holder.map(|holder| {
             let last = earlier.iter().filter(|ids| ids.are_under(holder)).max();

@@ -29,7 +29,7 @@ pub struct LockRequest {
     pub range: LockRange,
     /// The owner of the lock, as the kernel identifies it.
     pub owner: u64,
-    /// The open file through which it is requested.
+    /// The file handle through which the lock is requested.
     pub handle: u64,
     pub pid: u32,
     /// Whether the program waits until it can have the lock.
@@ -61,7 +61,7 @@ pub struct LockTable {
 struct State {
     lease: Option<Lease>,
     files: HashMap<Lockable, FileLocks>,
-    /// For each waiting owner, those for whom it waits.
+    /// The wait-for graph: for each blocked owner, the owners that block it.
     waiting: HashMap<u64, Vec<u64>>,
 }
 
@@ -74,15 +74,15 @@ struct Lease {
 struct FileLocks {
     owners: HashMap<u64, Held>,
     claimed: LockRanges,
-    /// Whether more is claimed than was requested.
+    /// Whether the masters have delegated a wider range than was requested.
     wide: bool,
-    /// Whether anything was claimed. Unlocking flushes nothing, so what was written under a lock can wait until the claim is
-    /// returned.
+    /// Whether any range was ever claimed. Unlocking does not flush, so data written under a lock can stay
+    /// unsent until the claim is returned.
     was_claimed: bool,
     /// Must be held to change the claim.
     gate: Arc<tokio::sync::Mutex<()>>,
     used: Instant,
-    /// Says that something may be claimed.
+    /// Shows the next worker that this file may have a claim.
     _record: Record,
 }
 
@@ -134,13 +134,13 @@ impl FileLocks {
         }
     }
 
-    /// What must stay claimed for the locks that programs hold.
+    /// The ranges that must stay claimed for the locks that programs hold.
     fn needed(&self) -> LockRanges {
         self.owners.values().flat_map(Held::all).collect()
     }
 
-    /// Refuses a change of an owner's locks after which the masters might not take what must stay claimed. That never has more
-    /// ranges than there are different ones among the locks, whichever of them are released later.
+    /// Returns `ENOLCK` if a change of an owner's locks could make the claim exceed `CLAIM_RANGES_MAX`. The
+    /// number of distinct locked ranges bounds the claim, whichever locks are released later.
     fn check_room(&self, owner: u64, change: impl FnOnce(&mut Held)) -> Outcome<()> {
         let count: usize =
             self.owners.values().flat_map(|held| held.ranges.values()).map(LockRanges::len).sum();
@@ -170,7 +170,7 @@ impl FileLocks {
 }
 
 impl State {
-    /// All locks are lost.
+    /// Drops the lease and all locks, fails the affected handles, and discards their unsent data.
     fn lose(&mut self, handles: &Handles) {
         self.lease = None;
         for (of, file) in self.files.drain().filter(|(_, file)| file.was_claimed) {
@@ -223,7 +223,6 @@ impl State {
 }
 
 impl LockTable {
-    /// The locks of these open files.
     pub(super) fn new(journal: Arc<Journal>, handles: Arc<Handles>) -> LockTable {
         LockTable {
             journal,
@@ -234,7 +233,7 @@ impl LockTable {
         }
     }
 
-    /// The current state. If the lease has ended, all locks are lost now.
+    /// Locks the state. If the lease has expired, first marks all file locks as lost.
     fn state(&self) -> MutexGuard<'_, State> {
         let mut state = self.state.lock().expect("never poisoned");
         if state.lease.as_ref().is_some_and(|lease| boot_time() >= lease.until) {
@@ -267,7 +266,7 @@ impl LockTable {
         self.state().lease.take().map(|lease| lease.holder)
     }
 
-    /// An owner begins to wait for others, unless that would be a deadlock.
+    /// Records that an owner waits for the owners `others`, or returns `EDEADLK`.
     pub(super) fn begin_wait(&self, wanted: &LockRequest, others: Vec<u64>) -> Outcome<()> {
         let mut state = self.state();
         if !wanted.of.flock && state.is_deadlock(wanted.owner, &others) {
@@ -290,7 +289,7 @@ impl LockTable {
         (conflict.is_some() || file.claimed.covers(&wanted.range)).then_some(conflict)
     }
 
-    /// Looks whether the lease has ended, and discards what was written under its locks then.
+    /// If the lease has expired, discards the data written under its locks.
     pub fn check_lease(&self) {
         if self.used.load(Ordering::Relaxed) {
             drop(self.state());
@@ -326,7 +325,7 @@ impl LockTable {
         self.state().file(&self.journal, of).gate.clone()
     }
 
-    /// Stores what is claimed according to the masters, unless the lease has changed.
+    /// Stores the ranges that the masters have delegated, unless the lease has changed.
     pub(super) fn claimed(&self, holder: ClientId, of: Lockable, ranges: LockRanges, wide: bool) {
         let mut state = self.state();
         if state.lease.as_ref().is_some_and(|lease| lease.holder == holder) {
@@ -335,8 +334,8 @@ impl LockTable {
         }
     }
 
-    /// From now on, only what is locked counts as claimed. Returns that, for the masters; none if there is
-    /// nothing to return.
+    /// Shrinks the claim to the locked ranges, and returns these for the masters. `None` if there is nothing
+    /// to give back.
     pub(super) fn keep(&self, of: Lockable, recalled: bool) -> Option<(ClientId, LockRanges)> {
         let mut state = self.state();
         let holder = state.lease.as_ref()?.holder;
@@ -349,7 +348,7 @@ impl LockTable {
         Some((holder, needed))
     }
 
-    /// Whether more is claimed than needed, and is to be returned.
+    /// Whether the claim has unlocked ranges that should be given back to the masters.
     pub(super) fn has_more(&self, of: Lockable, recalled: bool) -> bool {
         let state = self.state();
         let file = state.files.get(&of);
@@ -410,8 +409,8 @@ impl LockTable {
         }
     }
 
-    /// The client is about to write under other ids. If these are not fenced with the lease, then it has left the lease's ids
-    /// because a store has refused them.
+    /// Called when the client switches to new writer ids. Ids that do not belong to the lease mean that a
+    /// store has fenced the lease, so the locks are lost.
     pub(super) fn on_new_writer(&self, ids: WriterIds) {
         if let Some(holder) = self.holder().filter(|holder| !ids.are_under(*holder)) {
             self.lose(holder);
@@ -483,7 +482,7 @@ mod tests {
         locks.handles.check(FILE.file, handle).is_err()
     }
 
-    /// The whole file is claimed.
+    /// A table in which the whole file is claimed.
     fn locks() -> LockTable {
         let journal = Journal::empty();
         for owner in 1..=3 {

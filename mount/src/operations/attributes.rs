@@ -17,7 +17,7 @@ impl Mount {
         has_right: bool,
         thread: u32,
     ) -> Outcome<Attr> {
-        // Delayed changes of write-behind have a mark of their own.
+        // Write-behind has its own dirty mark in the journal for the changes that it delays.
         let may_defer = size.is_some() || self.pending.new_files().contains(id);
         let unsaved = if may_defer { Unsaved::Data } else { Unsaved::Nothing };
         self.change(id, unsaved, Box::pin(self.apply_attr(id, size, changes, has_right, thread))).await
@@ -32,8 +32,7 @@ impl Mount {
         thread: u32,
     ) -> Outcome<Attr> {
         self.clear_set_ids(id, has_right || size.is_none()).await?;
-        // `chown` to -1 and -1 changes no owner, but removes the bits, too. It arrives as a change of
-        // nothing.
+        // `chown(-1, -1)` changes no owner, but also clears the set-id bits. It arrives as an empty change.
         if changes.uid.is_some() || changes.gid.is_some() || size.is_none() && changes.is_nothing() {
             changes.mode = changes.mode.or_else(|| self.view.inodes().mode_without_set_ids(id));
         }
@@ -93,7 +92,7 @@ impl Mount {
                 while_wanted(self.client.change(inode_path(id), changes)).await?;
             }
             self.view.inodes().record_mode(id, left);
-            // After a write past its pages, the kernel would keep the mode.
+            // After a direct write, the kernel would otherwise keep the old mode cached.
             self.view.drop_attr_of_open(id);
         }
         Ok(())

@@ -13,7 +13,7 @@ use std::sync::Arc;
 const DELAYED_BYTES_MAX: u64 = 1 << 20;
 
 impl Mount {
-    /// A program closes a descriptor. If this returns a future, the program has to wait for it.
+    /// Handles `close` of a descriptor. If this returns a future, the reply must wait for it.
     pub fn close_descriptor(
         self: &Arc<Self>,
         id: FileId,
@@ -24,8 +24,7 @@ impl Mount {
         let checked = self.check_handle(id, handle);
         let of = Lockable { file: id, flock: false };
         let locked = self.locks.table().has_locked(of, owner);
-        // `close` need not return the errors that `fsync` has returned. A program that only reads would not
-        // know what to do with any.
+        // `close` need not repeat errors that `fsync` has returned. Read-only handles get no write errors.
         let known =
             if is_writer(handle) { self.handles.known_errors(id, handle.0) } else { KnownErrors::ALL };
         if !locked && checked.is_ok() && (self.try_close_delayed(id) || self.closes_clean(id, known)) {
@@ -44,9 +43,9 @@ impl Mount {
         })
     }
 
-    /// The last descriptor of a handle is closed, and its mappings are gone. If this returns a future, that
-    /// closes the handle. No program waits for its result, so it must not contain the error that another one
-    /// needs.
+    /// Releases a handle after its last descriptor and mapping are gone. If this returns a future, that
+    /// future closes the handle. No program sees the result, so it must not consume an error that another
+    /// program needs.
     pub fn release(
         self: &Arc<Self>,
         id: FileId,
@@ -70,7 +69,7 @@ impl Mount {
             if is_delayed {
                 let flushed = match mount.pending.is_written_since_close(id) {
                     true => mount.flush(id, KnownErrors::ALL).await,
-                    // Its bytes are being sent.
+                    // The file's data is already being flushed in the background.
                     false => Ok(()),
                 };
                 mount.close(id, handle);
@@ -91,7 +90,6 @@ impl Mount {
         Ok(())
     }
 
-    /// Removes a handle of a file.
     pub(super) fn close(&self, file: FileId, handle: FileHandle) {
         if is_writer(handle) {
             self.pending.on_writer_released(file);
@@ -100,14 +98,14 @@ impl Mount {
         self.view.inodes().remove_handle(file, is_writer(handle));
     }
 
-    /// A file is being closed. Whether nothing has to be flushed, and there are no other errors than these.
+    /// Whether a file can be closed at once: nothing needs flushing, and it has no errors besides `known`.
     fn closes_clean(&self, id: FileId, known: KnownErrors) -> bool {
         self.open_file(id)
             .is_ok_and(|file| file.is_clean_for(known) && self.pending.new_files().try_end(file.file()))
     }
 
     /// Makes everything durable that was written to a file, and its deferred attributes. Returns an error of
-    /// earlier writes, unless it is known.
+    /// earlier writes, unless `known` covers it.
     async fn sync_for(&self, id: FileId, known: KnownErrors) -> Outcome<Arc<OpenFile>> {
         let file = self.open_file(id)?;
         let (synced, had_deferred) =
@@ -120,7 +118,7 @@ impl Mount {
         Ok(file)
     }
 
-    /// The same for a program that calls `fsync`. Each handle returns an error once.
+    /// Like `sync_for`, for a program's `fsync`. Each handle returns an error once.
     pub(super) async fn sync(&self, id: FileId, handle: FileHandle) -> Outcome<Arc<OpenFile>> {
         let synced = self.sync_for(id, self.handles.known_errors(id, handle.0)).await;
         if synced.is_err() {
@@ -129,7 +127,7 @@ impl Mount {
         synced
     }
 
-    /// The same for a write that has to be durable. It does not fail for these errors, which `fsync` still returns.
+    /// Like `sync_for`, for a synchronous write. Ignores the `earlier` errors, which `fsync` still returns.
     pub(super) async fn sync_write(
         &self,
         id: FileId,
@@ -141,13 +139,13 @@ impl Mount {
     }
 
     /// Makes everything durable that was written through the file. `close` returns errors of earlier writes,
-    /// unless they are known.
+    /// unless `known` covers them.
     async fn flush(&self, id: FileId, known: KnownErrors) -> Outcome<()> {
         let file = self.sync_for(id, known).await?;
         // With write-behind, a large new file has its name when `close` returns.
         self.pending.flush_all().await?;
         match file.report().await {
-            // The file keeps a refusal for its writers.
+            // The open file remembers the refusal, and reports it to its writers.
             Err(client::Error::Refused(_)) if known == KnownErrors::ALL => {}
             reported => reported?,
         }
@@ -162,7 +160,7 @@ impl Mount {
         self.view.inodes().view(file, |view| view.length() <= DELAYED_BYTES_MAX).unwrap_or(true)
     }
 
-    /// Whether a file is small, and the masters will get its name later.
+    /// Whether a file is small, and write-behind has not sent its name to the masters yet.
     pub(super) fn is_small_and_unsent(&self, id: FileId) -> bool {
         self.pending.check_lost().is_ok() && self.pending.has_unsent_name(id) && self.is_small(id)
     }

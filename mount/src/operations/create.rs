@@ -13,10 +13,10 @@ use std::time::{Duration, Instant};
 
 /// How long a creation is repeated if other programs keep creating and deleting the same file.
 const DELETED_WAIT: Duration = Duration::from_millis(200);
-/// Interval between these attempts.
+/// Interval between attempts to create such a contended file.
 const AGAIN: Duration = Duration::from_millis(1);
 
-/// A system call in which the kernel looks again takes less time.
+/// Two attempts of a thread within this time count as one system call.
 const ONE_CALL: Duration = Duration::from_secs(1);
 /// Maximum number of remembered threads. With more, all are forgotten.
 const THREADS_MAX: usize = 1024;
@@ -26,7 +26,8 @@ const THREADS_MAX: usize = 1024;
 pub struct CreateRetries(Mutex<HashMap<u32, Instant>>);
 
 impl CreateRetries {
-    /// Whether a thread gets `ESTALE`, so that the kernel looks again. It does that only once in a system call.
+    /// Whether to return `ESTALE` to a thread, so that the kernel repeats its lookup. The kernel retries only
+    /// once per system call.
     fn gets_estale(&self, thread: u32, now: Instant) -> bool {
         let mut threads = self.0.lock().expect("never poisoned");
         if threads.remove(&thread).is_some_and(|at| now.duration_since(at) < ONE_CALL) {
@@ -39,7 +40,7 @@ impl CreateRetries {
         true
     }
 
-    /// A thread has opened the file that it has found.
+    /// Forgets a thread's `ESTALE` once it opens the existing file.
     pub fn opened(&self, thread: u32) {
         let mut threads = self.0.lock().expect("never poisoned");
         if !threads.is_empty() {
@@ -66,13 +67,13 @@ impl Mount {
         let delayed = async move {
             let with_chunk = mount.handles.expects_bytes();
             let seen = match mount.pending.try_create_delayed(&name, rights, with_chunk).await {
-                // Another client has created it since the kernel looked.
+                // Another client has created the file since the kernel's lookup.
                 Err(Errno::EEXIST) if !exclusive => None,
                 made => made?,
             };
             let Some(seen) = seen else { return Ok(None) };
             mount.open_new(&seen, handle).await;
-            // Only this mount knows the file.
+            // No other client can see the file until its name is sent.
             let (id, pending) = (seen.attr.file, Arc::downgrade(&mount.pending));
             let is_unnamed = move || pending.upgrade().is_some_and(|pending| pending.has_unsent_name(id));
             mount.open_file(id)?.keep_private_while(is_unnamed);
@@ -96,7 +97,7 @@ impl Mount {
         Ok(seen.attr)
     }
 
-    /// Has the masters create a file.
+    /// Creates a file at the masters.
     async fn make_file(
         &self,
         place: &EntryName,
@@ -109,8 +110,8 @@ impl Mount {
         let is_there = |made: &client::Result<ExactStat>| !exclusive && is_refused(made, &[Code::Exists]);
         let mut made = self.make_empty(&path, mode, owner).await;
         if is_there(&made) && !self.create_retries.gets_estale(thread, Instant::now()) {
-            // The kernel would not look again after a second `ESTALE`. Others create and delete the file all
-            // the time.
+            // The kernel would not retry after a second `ESTALE`, so retry here: other programs keep creating
+            // and deleting the file.
             let until = Instant::now() + DELETED_WAIT;
             while is_there(&made) && Instant::now() < until {
                 tokio::time::sleep(AGAIN).await;

@@ -11,15 +11,15 @@ impl Mount {
     /// counts as a hole. `None` if `from` is beyond the end, or if no more data follows.
     pub async fn seek(&self, id: FileId, from: u64, data: bool) -> Outcome<Option<u64>> {
         let file = self.open_file(id)?;
-        // Others may have appended to the file.
+        // Other clients may have appended to the file.
         file.revalidate(None).await;
         let seek = async |from, data| file.seek(from, data).await.map_err(Errno::from);
         let length = file.length().await?;
-        // The kernel has written back its pages of all holes up to here.
+        // Dirty pages in all holes up to this offset have been written back.
         let mut written_back = from;
         loop {
             let found = seek(from, data).await?;
-            // The answer is right if this hole is one.
+            // The result is correct only if no dirty page lies in the hole `start..end`.
             let start = if data { from } else { found.unwrap_or(length) };
             let end = if data { found.unwrap_or(length) } else { seek(start, true).await?.unwrap_or(length) };
             if start >= end || end <= written_back {

@@ -1,5 +1,5 @@
-//! Brings the length and the pages that the kernel has of an open file up to date, by the steps that
-//! `client::file_view` decides.
+//! Refreshes the kernel's cached length and pages of an open file, by the steps that `client::file_view`
+//! chooses.
 
 use crate::kernel::Outcome;
 use crate::kernel::attr::KernelAttr;
@@ -12,15 +12,15 @@ use futures::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a call waits for the last byte of a file that has grown elsewhere. A program can open a file whose stores do
-/// not answer.
+/// Timeout for reading the last byte of a file that has grown remotely, so that `open` works even if the
+/// stores are unreachable.
 const BYTE_WAIT: Duration = Duration::from_secs(1);
-/// With `--strict`, files that the kernel reads into its pages are looked at this often.
+/// With `--strict`, files in the page cache are revalidated at this interval.
 const WATCH_EVERY: Duration = Duration::from_millis(500);
 
 impl Mount {
-    /// The state of a file for a program that opens or locks it, and when it was asked for. `seen` was asked for when the
-    /// call began.
+    /// Refetches a file's state until its view accepts the length, for `open` or a lock. Also returns when
+    /// that state was requested. `seen` was requested at `began`.
     pub(super) async fn settled_stat(&self, began: Time, mut seen: ExactStat) -> Outcome<(ExactStat, Time)> {
         let mut asked = began;
         while !self.view.learn(began, &seen.attr, Age::Fresh(asked)) {
@@ -30,7 +30,7 @@ impl Mount {
         Ok((seen, asked))
     }
 
-    /// Has the kernel know the latest length of a file, before it gets these attributes.
+    /// Brings the kernel's cached length of a file up to date, before it gets these attributes.
     pub(super) async fn show_length(&self, stat: &KernelAttr, wants_length: impl Future<Output = bool>) {
         let (file, found) = (stat.attr.file, measured(&stat.attr, stat.age));
         let need = self.view.inodes().view(file, |view| view.needs_showing(&found));
@@ -40,7 +40,8 @@ impl Mount {
         }
     }
 
-    /// Has programs find this state of an open file, or a later one. With `adds_writer`, a handle can change it from then on.
+    /// Refreshes the kernel's cache, so that programs see this state of an open file or a later one. With
+    /// `adds_writer`, then registers a writable handle.
     pub(super) async fn show_version(&self, seen: &ExactStat, asked: Time, adds_writer: bool) {
         let version =
             seen.version().map(|times| Version { times, length: seen.attr.length, serial: seen.serial });
@@ -76,7 +77,7 @@ impl Mount {
         parts.iter().find_map(|part| part.first().copied())
     }
 
-    /// Others may have changed a file that is open here, and programs must see that: one of them has locked it.
+    /// Revalidates an open file, so that programs see remote changes, as they must after taking a lock.
     pub(super) async fn catch_up(&self, file: FileId) -> Outcome<()> {
         if self.handles.get(file).is_none() {
             return Ok(());
@@ -88,14 +89,15 @@ impl Mount {
         Ok(())
     }
 
-    /// For `--strict`. `sendfile`, `splice` and `mmap` use the kernel's pages and length all the same, and ask for nothing.
+    /// Revalidates cached files periodically, for `--strict`. Even in that mode, `sendfile`, `splice` and
+    /// `mmap` use the page cache without sending requests.
     pub async fn watch_paged_files(self: Arc<Self>) {
         loop {
             tokio::time::sleep(WATCH_EVERY).await;
             let is_paged =
                 |file: &FileId| self.view.inodes().view(*file, |view| view.has_had_pages()) == Some(true);
             let looks = self.handles.files().into_iter().filter(is_paged).map(|file| self.catch_up(file));
-            // The next look repeats one that has failed.
+            // Errors are ignored, since the next round retries.
             join_all(looks).await;
         }
     }

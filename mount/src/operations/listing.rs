@@ -13,9 +13,9 @@ use futures::stream::{self, StreamExt};
 use std::time::{Duration, Instant};
 use tokio::time::timeout_at;
 
-/// Maximum of lengths requested at once for the entries of a listing ...
+/// Maximum of concurrent length requests for the entries of a listing.
 const LENGTHS_AT_ONCE: usize = 64;
-/// ... and how long the listing waits for them. After that, the kernel requests the attributes that it needs.
+/// How long a listing waits for file lengths. After that, the kernel requests the attributes that it needs.
 const LENGTHS_WAIT: Duration = Duration::from_millis(200);
 
 impl Mount {

@@ -1,4 +1,4 @@
-//! What has to happen before and after `Locks` gives a program a lock.
+//! Flushes pending changes before a file lock is granted, and revalidates the file afterwards.
 
 use crate::kernel::Outcome;
 use crate::locks::table::LockRequest;
@@ -6,12 +6,11 @@ use crate::operations::Mount;
 use common::LockRange;
 
 impl Mount {
-    /// Locks a range for a program.
     pub async fn lock(&self, wanted: LockRequest) -> Outcome<()> {
-        // Ends the deferral of attributes: others must see changes made under this lock as soon as they get
-        // it.
+        // Send deferred attributes now: the next holder of the lock must see all changes made under it.
         self.pending.send_deferred(wanted.of.file).await;
-        // The masters must know the file, and programs compare its name with what others see.
+        // Flush write-behind: the masters must know the file, and its name must be the same for other
+        // clients.
         match wanted.range.exclusive {
             true => self.pending.flush_all().await?,
             false => self.flush_for_reader().await?,
@@ -25,7 +24,7 @@ impl Mount {
         self.locks.find_conflict(wanted).await
     }
 
-    /// Like `flush_all`, but changes that write-behind has lost stop only programs that want to make further ones.
+    /// Like `flush_all`, but ignores that write-behind has lost changes, which only fails writers.
     async fn flush_for_reader(&self) -> Outcome<()> {
         let flushed = self.pending.flush_all().await;
         if self.pending.check_lost().is_err() { Ok(()) } else { flushed }

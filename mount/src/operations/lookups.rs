@@ -28,8 +28,8 @@ impl Mount {
         Ok(self.stat_with_layout(id).await?.attr)
     }
 
-    /// The same for the kernel, which may get a length that is up to a second old. `wants_length` tells whether it asks for a
-    /// program that uses the length, and not to check permissions.
+    /// Like `stat`, for the kernel, which may get a length that is up to a second old. `wants_length` says
+    /// whether a program needs the length, or the kernel only checks permissions.
     pub async fn stat_for_kernel(
         &self,
         id: FileId,
@@ -65,8 +65,8 @@ impl Mount {
             .read_under(self.pending.is_delegated(id, since)))
     }
 
-    /// What is known of an inode without asking anybody, for a thread of a program. Only stores know the
-    /// length of a file.
+    /// The attributes of an inode for a thread, if they are cached. The name cache cannot supply those of a
+    /// regular file, whose length only the stores know.
     pub fn known_attr(&self, id: FileId, thread: u32) -> Option<KernelAttr> {
         // The length of a file to which a program here writes changes all the time.
         let is_current =
@@ -77,7 +77,7 @@ impl Mount {
         })
     }
 
-    /// The same for a name.
+    /// The result of a lookup, if the client's cache has it.
     pub fn known_name(&self, request: &EntryRequest) -> Option<Outcome<KernelAttr>> {
         let (place, thread, moved_names) = (&request.place, request.thread, self.view.moved_names());
         let found = self.client.known_name(place.0, &place.1).filter(|_| !self.pending.has_write_behind())?;
@@ -113,7 +113,7 @@ impl Mount {
         let asked = Instant::now();
         let known = self.client.look_up(directory, name).await?;
         let (known, asked) = self.with_own_attrs(known, asked).await?;
-        // The kernel holds the lock of the directory, for which changes by others may have to wait. So this does not wait long
+        // The kernel holds the lock of the directory, which can block other clients' changes. So this does not wait long
         // for chunkservers: the kernel asks again for attributes that it needs.
         let (attr, mut known) = (known.attr.clone(), known);
         let may_be_recent = self.cache != Cache::Strict && self.handles.get(attr.file).is_none();
@@ -140,8 +140,8 @@ impl Mount {
             Found::Attr(attr) => return Ok(Some(KernelAttr::exact(attr, 0))),
             Found::Absent => return Err(Errno::ENOENT),
             Found::Inode(inode) => {
-                // A program that removes or renames a file needs only its name. Attributes that the kernel has
-                // got before must not be replaced by older ones, though: it would drop its pages.
+                // Removing or renaming needs only the name, so the listed attributes suffice. But they must
+                // not replace newer ones in the kernel, which would invalidate its pages.
                 let listed = self.pending.listed_attr(inode);
                 let is_new = |attr: &Attr| {
                     !self.view.moved_names().has_newer(attr) && self.handles.get(inode).is_none()
@@ -155,7 +155,7 @@ impl Mount {
                         let was_delegated = self.pending.is_delegated(inode, since);
                         return Ok(Some(KernelAttr::exact(attr, 0).read_under(was_delegated)));
                     }
-                    // The directory was returned meanwhile, and another client has removed or replaced the name.
+                    // The delegation was returned meanwhile, and another client has removed or replaced the name.
                     Ok(_) | Err(Errno::ESTALE) => {}
                     Err(e) => return Err(e),
                 }
@@ -166,7 +166,6 @@ impl Mount {
         Ok(None)
     }
 
-    /// The target of a symlink.
     pub async fn link_target(&self, id: FileId) -> Outcome<Vec<u8>> {
         if let Some(attr) = self.pending.delegated_attr(id).await? {
             return Ok(attr.target);
@@ -175,7 +174,7 @@ impl Mount {
         Ok(self.client.lookup(&inode_path(id)).await?.target)
     }
 
-    /// If the answer to a request that was sent at this time lacks attributes that were set here, asks again.
+    /// Repeats a lookup, sent at `asked`, if its reply may lack attributes that this mount has deferred.
     async fn with_own_attrs(&self, known: CachedStat, asked: Instant) -> Outcome<(CachedStat, Instant)> {
         let file = known.attr.file;
         if !self.pending.new_files().is_newer(file, asked) {
@@ -186,8 +185,7 @@ impl Mount {
         Ok((self.client.lookup_with_chunk(&inode_path(file)).await?, asked))
     }
 
-    /// Adds what only this mount knows to an answer of the masters. Also needs the time at which the request
-    /// was sent to them.
+    /// Merges this mount's unflushed state into the masters' reply to a request that was sent at `asked`.
     pub(super) async fn exact_stat(&self, mut known: CachedStat, mut asked: Instant) -> Outcome<ExactStat> {
         let file = known.attr.file;
         if let Some(own) = self.pending.delegated_attr(file).await? {
@@ -203,7 +201,8 @@ impl Mount {
             return open.exact_stat(known, asked).await.map_err(Errno::from);
         }
         if self.client.reported_since(file, asked) {
-            // The answer may be older than the last report of this file, which is not kept here any more.
+            // The reply may predate this mount's last report of the file's writes, which is no longer kept
+            // locally.
             asked = Instant::now();
             known = self.client.lookup_with_chunk(&inode_path(file)).await?;
         }

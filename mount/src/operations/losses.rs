@@ -1,6 +1,6 @@
-//! Keeps programs from overlooking that written data is lost. `fsync` returns the loss, whichever handle it uses. And nobody
-//! works on the file while a program still has it that believes in the lost data: the two could share more than the file, as the
-//! users of a SQLite database share the index of its log.
+//! Makes sure that programs notice lost writes. `fsync` returns the error on any handle. And the file is
+//! unusable while a program that relies on the lost data has it open: programs can share state beyond the
+//! file, as the users of a SQLite database share the index of its log.
 
 use crate::handles::losses::Telling;
 use crate::handles::losses::server::Closer;
@@ -13,7 +13,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The kernel releases a handle after `close` has returned. An `open` waits this long for that, and looks this often.
+/// The kernel releases a handle after `close` has returned. An `open` waits this long for that, and polls at the interval below.
 const RELEASED_WITHIN: Duration = Duration::from_secs(1);
 const LOOK_EVERY: Duration = Duration::from_millis(2);
 
@@ -21,7 +21,7 @@ impl Mount {
     /// Records that a crash has lost data of these files. `locked` are the files on which programs have used locks.
     pub(super) fn record_losses(&self, files: &[FileId], locked: &[FileId]) {
         let names = |file: &FileId| self.view.inodes().names_of(*file);
-        // The lock of a database also covers the files beside it.
+        // A database's lock also protects the other files in its directory.
         let with_locks: HashSet<FileId> =
             locked.iter().flat_map(names).map(|(directory, _)| directory).collect();
         for file in files {
@@ -58,17 +58,18 @@ impl Mount {
         self.lost_handles(id).await.map_or(Ok(()), |_| Err(Errno::EIO))
     }
 
-    /// Whether a program that opens a file gets a handle that only fails. It then meets the loss as an error of a read, a write
-    /// or `fsync`, where it expects one.
+    /// Whether a new handle of this file must be marked as failed. Its program then sees the loss as an error
+    /// of a read, a write or `fsync`, where it expects one.
     ///
     /// # Errors
-    /// Only such handles are left. Their programs may have taken over the outdated state, so they count like the first one. But
-    /// none is added, since programs that keep trying would never all have closed the file.
+    /// `EIO` if all remaining failed handles were opened after the loss. Their programs may share the stale
+    /// state, so the file stays blocked. No handle is added, or retrying programs would keep the file open
+    /// for ever.
     pub(super) async fn opens_beside_loss(&self, id: FileId, flags: i32) -> Outcome<bool> {
         if let Some(lost) = self.lost_handles(id).await {
             return if lost.has_original { Ok(true) } else { Err(Errno::EIO) };
         }
-        // A program that only reads or only writes builds no change on old data.
+        // Only a program that both reads and writes can base a change on stale data.
         if flags & libc::O_ACCMODE == libc::O_RDWR
             && let Some(server) = self.handles.losses().server(id)
             && server.runs().await
@@ -79,7 +80,7 @@ impl Mount {
         Ok(false)
     }
 
-    /// Has a new handle fail, also for reads from the kernel's pages.
+    /// Marks a new handle as failed, even for reads from the page cache.
     pub(super) fn fail_beside_loss(&self, id: FileId, handle: FileHandle) {
         self.handles.mark_lost(id, Lost::Beside, |number| number == handle.0);
         self.view.drop_attr_of_open(id);
@@ -90,13 +91,15 @@ impl Mount {
         self.handles.losses().tell(id, handle.0, self.check_handle(id, handle).err())
     }
 
-    /// `fsync` fails by itself. That tells a loss which an exiting program has left while the handle was open.
+    /// Called when `fsync` fails with an error of its own. This also counts as reporting a loss that an
+    /// exiting program left while the handle was open.
     pub fn tell_failure(&self, id: FileId, handle: FileHandle, errno: Errno) -> Option<Telling> {
-        // A program that was killed hears nothing.
+        // `EINTR` means that the program was killed, so the loss stays unreported.
         self.handles.losses().tell(id, handle.0, Some(errno).filter(|errno| *errno != Errno::EINTR))
     }
 
-    /// Carries out the `rest` of a close. If no program gets its error, that stays with the file.
+    /// Awaits the `rest` of a close. If no program receives its error, the error is kept for the file's next
+    /// `fsync`.
     pub async fn keep_unheard(
         self: Arc<Self>,
         id: FileId,
@@ -114,7 +117,7 @@ impl Mount {
                 Closer::Ended | Closer::EndedIn(_) => losses.add(id, errno),
             }
         } else if !is_lost && self.pending.check_lost().is_err() {
-            // The changes that write-behind has lost do not concern a program that only reads.
+            // The changes that write-behind has lost do not affect a program that only reads.
             return Ok(());
         }
         self.handles.on_closing(id, handle.0);

@@ -11,11 +11,11 @@ use common::{Code, FileId};
 use fuser::RenameFlags;
 use std::time::Instant;
 
-/// What a program creates without opening it.
+/// The kind of inode that a program creates without opening it.
 pub enum NewInode {
     Empty,
     Directory,
-    /// With its target.
+    /// A symbolic link with its target.
     Symlink(Vec<u8>),
     /// A pipe, a socket, or a device with its number.
     Special(FileKind, u32),
@@ -70,7 +70,7 @@ impl Mount {
             self.pending.check_outcome(place.0, &removed);
             removed?;
         }
-        // Otherwise the kernel would have to drop the name when the directory is returned to the masters. If
+        // Otherwise the name would have to be invalidated when the delegation is returned. If
         // that happens while a program removes the directory, the kernel holds its lock.
         if check_wanted().is_ok() {
             self.view.on_removed(place);
@@ -108,20 +108,20 @@ impl Mount {
         Ok(())
     }
 
-    /// Gives an inode another name.
+    /// Creates a hard link.
     pub async fn link(&self, id: FileId, place: EntryName) -> Outcome<Attr> {
         let (from, to) = (inode_path(id), path_of(&place)?);
         if let Some(linked) = self.pending.try_link_delayed(id, &place).await? {
             return Ok(linked);
         }
         let _guard = self.pending.flush_delayed_for(&[Name::Other(&place)], &[id]).await?;
-        // The masters refuse delayed changes of a file that also has a name in a directory of others.
+        // The masters refuse delayed changes of a file that also has a name outside this mount's delegations.
         self.pending.on_linked(id).await?;
         let known = self.client.look_up_inode(id).await?;
         if known.attr.links == 0 {
             return Err(Errno::ENOENT);
         }
-        // Only after the lookup, whose cached answer this can invalidate.
+        // Send only after the lookup above, since sending can invalidate the cached entry that it uses.
         self.pending.send_deferred(id).await;
         let asked = Instant::now();
         let linked = while_wanted(self.client.link(from, to)).await;

@@ -15,7 +15,6 @@ use std::sync::Arc;
 use std::time::Instant;
 
 impl Mount {
-    /// Opens a file for a program.
     pub async fn open(
         self: Arc<Self>,
         id: FileId,
@@ -70,7 +69,8 @@ impl Mount {
                 seen
             }
             false => {
-                // A quota may leave less space for the file than when it was looked up.
+                // Bypass the cache: the space that the quota leaves for the file may have shrunk since the
+                // lookup.
                 let asked = Instant::now();
                 self.exact_stat(self.client.lookup_with_length(&inode_path(id), id).await?, asked).await?
             }
@@ -104,18 +104,19 @@ impl Mount {
     pub(super) async fn open_new(&self, seen: &ExactStat, handle: FileHandle) {
         let open = self.handles.open(&self.client, (seen, handle), true, None);
         self.seal_after_close(seen.attr.file);
-        // Others can have written to it since.
+        // Treat the attributes as old, since other clients may have written since the creation.
         self.add_handle((seen, Time(0)), handle, open).await;
     }
 
-    /// A program has created or emptied a file, which is mostly complete when it is closed. With `--strict`, a seal
-    /// would save little, and cost each later overwrite a report to the masters.
+    /// Schedules the seal of a file that a program has created or emptied, since such a file is usually
+    /// complete at its close. With `--strict`, a seal would save little, and cost each later overwrite a
+    /// report to the masters.
     pub(super) fn seal_after_close(&self, file: FileId) {
         self.handles.set_must_seal(file, self.cache != Cache::Strict);
     }
 
-    /// Opens a file that was looked up at this time, with its first read if that was sent already. `before` is the object that
-    /// it had before the lookup, if it was open here.
+    /// Opens a file that was looked up at `asked`. `early` is its prefetched read. `before` is its `OpenFile`
+    /// from before the lookup, if it was already open.
     async fn open_seen(
         &self,
         (seen, asked): (&ExactStat, Time),
@@ -128,7 +129,8 @@ impl Mount {
         self.add_handle((seen, asked), handle, other).await;
     }
 
-    /// `other` is the open file if another thread has opened it since the lookup, perhaps with an older answer.
+    /// Registers a handle in the kernel view. `other` is set if another thread has opened the file since the
+    /// lookup, perhaps with older attributes.
     async fn add_handle(
         &self,
         (seen, asked): (&ExactStat, Time),

@@ -1,10 +1,10 @@
-//! Keeps what has lost its last name while something on this machine refers to it: an open file, a bind mount, or a
-//! descriptor that was opened with `O_PATH`.
+//! Keeps unlinked files alive while this machine refers to them by an open file, a bind mount, or an `O_PATH`
+//! descriptor.
 //!
-//! The kernel does not report such references. But it forgets an inode as soon as it has neither a name nor a reference.
-//! So the mount has the masters keep the files that the kernel knows without a name. After another machine has deleted a
-//! file, the kernel can still have its name. So the mount asks the masters about these files, too, and has the kernel drop
-//! the names of deleted ones.
+//! The kernel does not report such references, but it forgets an inode that has neither a name nor a
+//! reference. So the mount asks the masters to keep the files that the kernel knows without a name. The
+//! kernel can also still cache the name of a file that another machine has deleted. So the mount checks named
+//! files at the masters, too, and invalidates the names of deleted ones.
 
 use crate::operations::Mount;
 use common::FileId;
@@ -18,7 +18,7 @@ const EXTEND_EVERY: Duration = Duration::from_millis(common::limits::ORPHAN_UNEX
 const CHECKED_MAX: usize = 10_000;
 
 impl Mount {
-    /// Runs until the mount ends.
+    /// Keeps unlinked files alive while they are in use. Runs until the mount ends.
     pub async fn keep_orphans(self: Arc<Self>) {
         tokio::join!(self.extend_orphans(), self.drop_names_of_orphans());
     }
@@ -26,7 +26,7 @@ impl Mount {
     async fn extend_orphans(&self) {
         let mut before = vec![];
         loop {
-            // The last worker may have been gone for a while, so the first turn comes at once.
+            // The last worker may have been gone for a while, so the first round runs at once.
             let mut files = self.handles.files();
             let unnamed = self.view.inodes().unnamed_files();
             files.extend(&unnamed);
@@ -35,7 +35,7 @@ impl Mount {
             if let Err(error) = self.client.hold(&files).await {
                 tracing::warn!(%error, "cannot keep deleted files that are in use; the masters delete them after one to ten minutes");
             }
-            // After a whole turn, no answer with such a file is on its way any more.
+            // After a whole interval, no reply about a file that was already unnamed can still be in flight.
             before.retain(|file| unnamed.binary_search(file).is_ok() && !self.handles.is_used(*file));
             self.view.forget_unknown(std::mem::replace(&mut before, unnamed)).await;
             tokio::time::sleep(EXTEND_EVERY).await;
@@ -44,8 +44,8 @@ impl Mount {
 
     async fn drop_names_of_orphans(&self) {
         let mut after = FileId(0);
-        // The kernel forgets a file a moment after its name is dropped. A request to keep files that came in between would keep
-        // it for `ORPHAN_MS`, so the two loops take turns.
+        // The kernel forgets a file shortly after its name is invalidated. An extension in between would keep
+        // the file for `ORPHAN_MS`, so the two loops are staggered.
         tokio::time::sleep(EXTEND_EVERY / 2).await;
         loop {
             let inodes = self.view.inodes().named_files(after, CHECKED_MAX);
@@ -54,7 +54,7 @@ impl Mount {
             let may_be_deleted =
                 |file: &FileId| file.snapshot_and_file().0 == 0 && !self.pending.has_unsent_name(*file);
             let files: Vec<FileId> = inodes.into_iter().filter(may_be_deleted).collect();
-            // After an error, these files are checked in their next turn.
+            // After an error, these files are checked in the next pass.
             for file in self.client.orphans_among(&files).await.unwrap_or_default() {
                 for (directory, name) in self.view.inodes().names_of(file) {
                     self.view.drop_name(directory, name).await;

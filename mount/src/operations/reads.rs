@@ -21,7 +21,7 @@ impl Mount {
         }
     }
 
-    /// Whether it is known where a range is on a disk of this machine. Asks a server if necessary.
+    /// Whether a range can be located on a local disk. Asks a server if necessary.
     pub async fn is_placed(&self, id: FileId, offset: u64, len: u32) -> bool {
         match self.open_file(id) {
             Ok(file) if self.cache != Cache::Strict => file.is_placed(offset, len.into()).await,

@@ -1,4 +1,5 @@
-//! Saves all open files at once, and keeps the mark of each up to date, by which the next worker knows what a crash has lost.
+//! Flushes all open files, and maintains their dirty marks, from which the next worker learns what a crash
+//! has lost.
 
 use crate::handles::unsaved::Changing;
 use crate::kernel::Outcome;
@@ -9,16 +10,17 @@ use futures::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Files are saved in the background, too. Their marks follow within this time.
+/// Interval for lowering the dirty marks of files that were flushed in the background.
 const SETTLE_EVERY: Duration = Duration::from_secs(1);
 
 impl Mount {
-    /// A change of a file begins. Returns `None` if the file is not open, and so nothing is deferred.
+    /// Raises a file's dirty mark for a change. Returns `None` if the file is not open, and so nothing is
+    /// deferred.
     pub(super) fn begin_change(&self, id: FileId, unsaved: Unsaved) -> Option<Changing> {
         self.handles.unsaved(id).map(|(_, mark)| mark.begin(unsaved))
     }
 
-    /// Carries out a change of a file that can leave this much unsaved.
+    /// Runs `change` with the file's dirty mark raised to at least `unsaved`.
     pub(super) async fn change<T>(&self, id: FileId, unsaved: Unsaved, change: impl Future<Output = T>) -> T {
         let changing = self.begin_change(id, unsaved);
         let changed = change.await;
@@ -27,18 +29,20 @@ impl Mount {
         changed
     }
 
-    /// Lowers the mark of a file. It stays after a failed write: the answer with that error may not reach the kernel.
+    /// Lowers a file's dirty mark. The mark stays after a failed write, since the error reply may never reach
+    /// the kernel.
     pub(super) fn settle(&self, id: FileId) {
         self.settle_for(id, KnownErrors::default());
     }
 
-    /// The same if these errors cannot get lost. Returns `false` if a change is in progress.
+    /// Like `settle`, but the `known` errors do not keep the mark raised. Returns `false` if a change is in
+    /// progress.
     pub(super) fn settle_for(&self, id: FileId, known: KnownErrors) -> bool {
         let Some((file, mark)) = self.handles.unsaved(id) else { return true };
         mark.settle(|| if self.has_unsent(id) { Unsaved::Data } else { file.unsaved(known) })
     }
 
-    /// Like `settle`, but waits for a file that is only busy, as with its timer. Otherwise a crash right after `fsync` would
+    /// Like `settle`, but waits for a file that is merely locked, for example by its flush timer. Otherwise a crash right after `fsync` would
     /// count as a loss.
     pub(super) async fn settle_synced(&self, id: FileId) {
         let known = KnownErrors::default();
@@ -56,7 +60,7 @@ impl Mount {
         self.pending.new_files().has_unsent(id) || self.pending.has_unsent_name(id)
     }
 
-    /// Sends what programs have written to open files. Errors of earlier writes stay with their files.
+    /// Flushes all open files. Errors of earlier writes stay with their files.
     pub(super) async fn save_files(&self) -> Vec<client::Result<()>> {
         let save = async |id| {
             let Some(file) = self.handles.get(id) else { return Ok(()) };
@@ -69,8 +73,7 @@ impl Mount {
         join_all(self.handles.unsaved_files().into_iter().map(save)).await
     }
 
-    /// Makes all changes of programs durable, also in files that are still open. It fails if data is lost and no program has
-    /// heard of that yet.
+    /// Makes all changes of programs durable, also in files that are still open. It fails if data is lost and no program has received the error yet.
     pub async fn sync_mount(&self) -> Outcome<()> {
         let saved: client::Result<()> = self.save_files().await.into_iter().collect();
         self.pending.flush_all().await?;
@@ -82,7 +85,7 @@ impl Mount {
         self.handles.losses().tell_for_mount().or(untold.map(Into::into)).map_or(Ok(()), Err)
     }
 
-    /// Runs until the mount ends.
+    /// Lowers the dirty marks periodically, until the mount ends.
     pub async fn settle_files(self: Arc<Self>) {
         loop {
             tokio::time::sleep(SETTLE_EVERY).await;

@@ -8,10 +8,10 @@ use common::{Code, FileId};
 impl Mount {
     /// The size and the free space for an inode, in bytes. `root` is the mounted directory.
     pub async fn space(&self, id: FileId, root: FileId) -> Outcome<(u64, u64)> {
-        // A question about a file would recall the delegation of its directory.
+        // Query the parent directory: a request about a file would recall the directory's delegation.
         let asked = self.pending.known_above(self.view.inodes().directory_of_file(id).unwrap_or(id));
         match self.space_of(asked).await {
-            // It lies in a snapshot, or is gone.
+            // The inode is in a snapshot, or was deleted.
             Err(error) if asked != root && error.code() == Some(Code::NoSuchFileId) => {
                 Ok(self.space_of(root).await?)
             }

@@ -1,4 +1,4 @@
-//! Continues where the last worker has ended, and prepares for the next one.
+//! Restores the previous worker's state, and prepares the hand-over to the next worker.
 
 use crate::handles::{Lost, is_writer, unsaved};
 use crate::journal::{Inherited, Journal, Kind};
@@ -15,7 +15,8 @@ impl Mount {
     /// # Errors
     /// The masters do not answer. Nothing has left the journal then.
     pub async fn resume(&self, journal: &Arc<Journal>, inherited: &mut Inherited) -> client::Result<()> {
-        // A late request of the last worker could return a claim that this one has got anew.
+        // Fence the previous worker: its late request could give back a claim that this worker has
+        // reacquired.
         for [low, high] in inherited.look(Kind::Client) {
             self.client.fence(ClientId(u128::from(high) << 64 | u128::from(low))).await?;
         }
@@ -38,21 +39,21 @@ impl Mount {
             .map(|(file, ..)| *file)
             .collect();
         for &file in &lost {
-            // A reader fails, too, but it has no changes that others could build on.
+            // Read-only handles fail, too, but only writers block the file for other programs.
             self.handles.lose(file, |_| true);
             self.handles.mark_lost(file, Lost::Data, |number| is_writer(FileHandle(number)));
         }
         let locked: Vec<FileId> =
             inherited.look(Kind::Claim).into_iter().map(|[file]| FileId(file)).collect();
         self.pending.resume(journal, inherited);
-        // Others must find the new times of files when they get their locks.
+        // Report first: other clients must see the new modification times when they get the locks.
         self.report_unsaved(marks.iter().map(|(file, ..)| *file).collect()).await;
-        // The lease of the locks must not wait until millions of inodes are loaded.
+        // Resume the locks first: the lease renewal must not wait until millions of inodes are loaded.
         self.locks.resume(inherited);
         self.view.resume(inherited, &handles);
         self.directories.resume(inherited);
         self.record_losses(&lost, &locked);
-        // Only now does the journal have all that follows from them.
+        // The dirty marks may go only now that the resulting losses are in the journal.
         drop(marks);
         Ok(())
     }
@@ -84,13 +85,13 @@ impl Mount {
         unanswered.map_or(Ok(()), |error| Err(error.to_string()))
     }
 
-    /// Sends the seals that wait. A file that stays open is only slower.
+    /// Sends the pending requests to seal chunks. A timeout is harmless: an unsealed file is only slower.
     pub async fn send_seals(&self) {
         let _ = timeout(SEALED_WITHIN, self.client.send_seals()).await;
     }
 
-    /// Lowers the marks of all files after `save_all`, while no request is in progress. Returns whether all that can be saved
-    /// is.
+    /// Lowers all dirty marks after `save_all`, while no request is in progress. Returns whether everything
+    /// that can be flushed is flushed.
     pub fn settle_all(&self) -> bool {
         self.handles.record_errors();
         self.handles.unsaved_files().into_iter().all(|id| {
@@ -100,7 +101,7 @@ impl Mount {
         })
     }
 
-    /// The last step of this worker. It keeps its locks.
+    /// The last step before this worker exits for a successor. File locks stay held.
     pub async fn hand_over(&self) {
         self.pending.hand_over().await;
         self.directories.hand_over();

@@ -21,16 +21,15 @@ const PAGE_BYTES_MAX: u64 = 64 << 10;
 /// The modes of fallocate(2) that replace data.
 const ZEROING: i32 = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_ZERO_RANGE;
 
-/// A write request of the kernel.
 #[derive(Clone, Copy)]
 pub struct WriteRequest {
     pub id: FileId,
     pub handle: FileHandle,
     pub offset: u64,
-    /// Those of open(2).
+    /// The flags of open(2).
     pub flags: i32,
     pub path: WritePath,
-    /// Whether the kernel writes back pages of a mapping. That changes nothing that it knows.
+    /// Whether the kernel is writing back pages of a memory mapping, which leaves its cache valid.
     pub is_write_back: bool,
     /// Whether the file keeps its set-id bits.
     pub has_right: bool,
@@ -92,20 +91,20 @@ impl Mount {
         }))
     }
 
-    /// Reads find a write now. Returns it if a read can have overtaken it, with its data if that must be written again.
+    /// Call this once a write is visible to reads. Returns the repair that is needed if a read may have raced
+    /// with it.
     fn overtaken(&self, request: WriteRequest, data: &[u8]) -> Option<(Overwriting, Option<Bytes>)> {
         let WriteRequest { id, offset, flags, path, is_write_back, caller, .. } = request;
         if path == WritePath::Direct || is_write_back {
             return None;
         }
         let (overwriting, must_repeat) = self.view.check_buffered(id, offset, data, caller.0)?;
-        // A record would be appended twice.
+        // Never repeat an append: its data would appear twice.
         let repeats = must_repeat && flags & libc::O_APPEND == 0;
         Some((overwriting, repeats.then(|| Bytes::copy_from_slice(data))))
     }
 
-    /// Collects a write to send it later, on the thread that took it from the kernel. Most writes of a stream
-    /// need no more.
+    /// Tries to buffer a write without blocking the FUSE thread. Most sequential writes need nothing more.
     fn gather(&self, id: FileId, offset: u64, data: &[u8], flags: i32) -> Gathered {
         let at_once = flags & (libc::O_APPEND | libc::O_SYNC | libc::O_DSYNC | libc::O_DIRECT) != 0;
         match self.open_file(id) {
@@ -126,7 +125,8 @@ impl Mount {
         }
     }
 
-    /// Writes so that no page of a mapping can undo it.
+    /// Performs a write that could not be buffered. Invalidates overlapping pages, so that their write-back
+    /// cannot undo it.
     async fn write_ungathered(
         &self,
         request: WriteRequest,
@@ -159,7 +159,8 @@ impl Mount {
             check_wanted()?;
         }
         let appends = flags & libc::O_APPEND != 0;
-        // A program repeats a write that has failed, so it must not get the error of another one. A record has its own result.
+        // A program retries a failed write, so it must not get the error of an earlier write. An append
+        // always has its own result.
         let others = if appends { KnownErrors::ALL } else { file.known_errors() };
         let len = if appends {
             // The handle's lock can have been lost while this waited.
@@ -185,7 +186,7 @@ impl Mount {
             let at = offset + done as u64;
             let part = match file.room_for(at, data.len() - done).await {
                 Ok(room) => &data[done..done + room],
-                // The kernel does not look at the count when it writes pages back.
+                // The kernel ignores a short count for write-backs, so these must fail instead.
                 Err(_) if done > 0 && !is_write_back => break,
                 Err(error) => return Err(error.into()),
             };
@@ -301,7 +302,7 @@ impl Mount {
         Ok(())
     }
 
-    /// A program changes a file in another way than by writing it from beginning to end.
+    /// Discards the cached contents and attributes of a file, after any change other than a sequential write.
     pub(super) fn forget_contents(&self, id: FileId) {
         self.view.repeated_getattr().forget(id);
         self.pending.contents().iter().for_each(|contents| contents.forget(id));

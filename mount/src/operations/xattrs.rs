@@ -9,12 +9,11 @@ use common::wire::client_master::ACL_XATTRS;
 use common::wire::path::inode_path;
 
 impl Mount {
-    /// The extended attributes of a file.
     pub async fn xattrs(&self, id: FileId) -> Outcome<Vec<(Vec<u8>, Vec<u8>)>> {
         if self.client.lacks_xattrs(id) {
             return Ok(vec![]);
         }
-        // An access control list follows the mode.
+        // Send a deferred mode first, since the access control list depends on it.
         self.pending.send_deferred(id).await;
         self.pending.flush_inode(id).await?;
         self.client.xattrs(inode_path(id)).await.map_err(Errno::from)
@@ -65,7 +64,7 @@ impl Mount {
         Ok(())
     }
 
-    /// The attributes of an inode whose changes this mount may delay. The length does not count.
+    /// The locally known attributes of an inode whose changes this mount may delay. The length is not valid.
     async fn unsent_attr(&self, id: FileId) -> Outcome<Option<Attr>> {
         match self.pending.delegated_attr(id).await? {
             Some(attr) => Ok(Some(attr)),
@@ -73,8 +72,9 @@ impl Mount {
         }
     }
 
-    /// A user who is not root sets the access control list of an inode. As with `chmod`, the set-group-ID bit goes unless
-    /// the user is in the inode's group. Otherwise anybody could make a program of a foreign group.
+    /// Called when a user other than root sets an access control list. As with `chmod`, clears the
+    /// set-group-ID bit unless the user is in the inode's group. Otherwise anybody could create a setgid
+    /// program of another group.
     async fn clear_foreign_set_gid(&self, id: FileId, thread: u32, gid: Option<u32>) -> Outcome<()> {
         let attr = match self.unsent_attr(id).await? {
             Some(attr) => attr,

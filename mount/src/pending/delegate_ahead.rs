@@ -7,12 +7,12 @@ use common::FileId;
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-/// Directories that programs need within this time after each other belong to one task.
+/// Delegation requests within this time of each other count as one burst.
 const CLOSE: Duration = Duration::from_secs(1);
 /// Maximum number of remembered directories. With more, all are forgotten.
 const FOUND_MAX: usize = 4096;
 
-/// The directories that programs have needed just before.
+/// Tracks recent delegation requests to predict the next ones.
 #[derive(Default)]
 pub struct DelegationPredictor {
     /// How many requests followed each other closely.
@@ -27,12 +27,12 @@ struct Found {
     entries: u64,
 }
 
-/// The directories to request after one that a program needs.
+/// The delegations to prefetch after the one that a program needs.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Others {
-    /// How many.
+    /// How many directories to request.
     pub left: usize,
-    /// The directory above, unless it is large. The others are in it, or below the first one.
+    /// The parent directory, unless it is large. Candidates lie in it, or below the needed directory.
     pub parent: Option<FileId>,
 }
 
@@ -45,8 +45,8 @@ impl DelegationPredictor {
         self.found.insert(directory.file, Found { parent, entries: directory.count });
     }
 
-    /// A program needs a directory that is not delegated. Returns the others to request: the more, the more directories
-    /// programs have needed just before.
+    /// Called when a program needs an undelegated directory. Returns the delegations to prefetch, whose
+    /// number grows with the length of the burst.
     pub fn others(&mut self, directory: FileId, now: Instant) -> Option<Others> {
         let goes_on = self.last.is_some_and(|last| now.duration_since(last) < CLOSE);
         self.count = if goes_on { self.count + 1 } else { 0 };

@@ -8,15 +8,15 @@ use common::FileId;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Mutex;
 
-/// Beyond this, files are forgotten: first those that were read, then the oldest.
+/// Size limit of the cache. Files that were read are evicted first, then the oldest.
 const BYTES_MAX: usize = 64 << 20;
-/// The same.
+/// Maximum number of cached files.
 const FILES_MAX: usize = 32 << 10;
 
 #[derive(Default)]
 struct State {
     files: HashMap<FileId, Vec<u8>>,
-    /// All of them, in the order in which they are forgotten. Some are here twice, or are forgotten already.
+    /// The eviction queue. It can contain duplicates, and files that are already evicted.
     order: VecDeque<FileId>,
     bytes: usize,
 }
@@ -36,12 +36,12 @@ impl State {
     }
 }
 
-/// The contents of files that are complete so far.
+/// Caches the complete contents of small new files.
 #[derive(Default)]
 pub struct NewContents(Mutex<State>);
 
 impl NewContents {
-    /// A program has created a file.
+    /// Starts caching a file that a program has created.
     pub fn created(&self, file: FileId) {
         let mut state = self.0.lock().expect("never poisoned");
         state.files.insert(file, vec![]);
@@ -49,7 +49,7 @@ impl NewContents {
         state.trim();
     }
 
-    /// A program writes to a file. Only what grows from its beginning stays known.
+    /// Appends a sequential write to the cached contents. Any other write evicts the file.
     pub fn written(&self, file: FileId, offset: u64, data: &[u8]) {
         let mut state = self.0.lock().expect("never poisoned");
         let Some(contents) = state.files.get_mut(&file) else { return };
@@ -62,12 +62,12 @@ impl NewContents {
         }
     }
 
-    /// A file changes in another way.
+    /// Evicts a file that was changed other than by a sequential write.
     pub fn forget(&self, file: FileId) {
         self.0.lock().expect("never poisoned").forget(file);
     }
 
-    /// Other clients may change files from now on.
+    /// Empties the cache, because other clients may change the files from now on.
     pub fn forget_all(&self) {
         *self.0.lock().expect("never poisoned") = State::default();
     }
@@ -77,8 +77,8 @@ impl NewContents {
         let mut state = self.0.lock().expect("never poisoned");
         let contents = state.files.get(&file).filter(|contents| contents.len() as u64 == length)?;
         let contents = Bytes::copy_from_slice(contents);
-        // The kernel keeps what is read. Otherwise the copies of a tree would push out the files that are yet to be
-        // copied.
+        // Evict this file first, since the kernel now caches it. Otherwise the copies of a tree would evict
+        // the files that are yet to be copied.
         state.order.push_front(file);
         state.trim();
         Some(contents)

@@ -21,23 +21,25 @@ use tokio::task::JoinHandle;
 const READ_BY_ALL: u32 = 0o044;
 /// The attributes are sent after this time, even if the file is not closed yet.
 const LATE: Duration = Duration::from_millis(10);
-/// A call that repeats the attributes within this time changes nothing, not even the change time.
+/// Setting identical attributes within this time of the last change is skipped, and leaves the ctime as it
+/// is.
 const MOMENT: Duration = Duration::from_millis(100);
 /// Maximum of new files that are open. For further ones, each change is sent at once.
 const NEW_MAX: usize = 1024;
 /// The time at which attributes were sent is remembered for this long, since an older answer can still arrive.
 const SENT_KEPT: Duration = Duration::from_secs(2);
-/// Times at which attributes were sent are removed when they are old, each time that this many were added.
+/// Old entries of `sent_at` are purged whenever its size is a multiple of this.
 const SENT_CLEANUP_EVERY: usize = 1024;
 
-/// New files, until they are closed or changed by anything else than writes.
+/// The deferred attributes of new files. A file stays here until it is closed, or changed other than by
+/// writes.
 #[derive(Default)]
 pub struct DeferredAttrs {
     files: Mutex<HashMap<FileId, Arc<New>>>,
     /// Number of files with changes that the masters have not got. It is mostly 0, and then requests need not
     /// take the lock.
     unsent_files: AtomicUsize,
-    /// When the masters got deferred changes of other files: their earlier answers are outdated.
+    /// When the masters received each file's deferred changes. Replies to earlier requests are stale.
     sent_at: Mutex<HashMap<FileId, Instant>>,
 }
 
@@ -50,13 +52,13 @@ struct New {
 }
 
 struct DeferredState {
-    /// The attributes that the kernel was told. The length is not used.
+    /// The attributes last sent to the kernel. The length is not used.
     attr: Attr,
     /// Changes that are not sent yet.
     changes: Option<Changes>,
-    /// The request with earlier ones, if it is not answered yet.
+    /// The request in flight with earlier changes, if any.
     sending: Option<JoinHandle<()>>,
-    /// The file does not count as new any more.
+    /// Whether the deferral has ended for this file.
     is_over: bool,
 }
 
@@ -104,10 +106,9 @@ impl DeferredState {
 }
 
 impl New {
-    /// Has the given function send the changes that the masters have not got, and waits for the answer. Also
-    /// returns whether there were any. The caller can be cancelled before the masters have answered
-    /// (`Mount::entries` does this). Then the next one waits for the same request: a second one could undo
-    /// what other clients have changed in between.
+    /// Sends the unsent changes through `send`, and waits for the reply. Also returns whether there were any.
+    /// If the caller is cancelled meanwhile (as in `Mount::entries`), the next caller waits for the same
+    /// request: a second request could undo other clients' changes.
     async fn send_changes(
         &self,
         send: impl Fn(Changes) -> JoinHandle<()>,
@@ -116,7 +117,7 @@ impl New {
         let mut had_any = false;
         loop {
             if let Some(sending) = &mut deferred.sending {
-                // It reports its errors itself.
+                // The sending task reports its own errors.
                 let _ = sending.await;
                 (deferred.sending, had_any) = (None, true);
             }
@@ -129,7 +130,8 @@ impl New {
 }
 
 impl DeferredAttrs {
-    /// A thread has created and opened a file; 0 stands for threads that cannot be distinguished.
+    /// Starts the deferral for a file that the thread `maker` has created and opened. An unidentified thread
+    /// (0) gets none.
     pub fn on_created(&self, attr: Attr, place: EntryName, maker: u32) {
         let mut files = self.files.lock().expect("never poisoned");
         if maker == 0 || files.len() >= NEW_MAX {
@@ -158,7 +160,7 @@ impl DeferredAttrs {
         self.get(file).is_some()
     }
 
-    /// The attributes of a new file, as the kernel was told them, but without its length.
+    /// The attributes of a new file as last sent to the kernel. The length is not valid.
     pub async fn attr(&self, file: FileId) -> Option<Attr> {
         Some(self.get(file)?.state.lock().await.attr.clone())
     }
@@ -204,7 +206,7 @@ impl DeferredAttrs {
 }
 
 impl Pending {
-    /// Takes a change by the thread that created the file. Returns the attributes after it; none if the
+    /// Defers a change by the thread that created the file. Returns the attributes after it; none if the
     /// change is to be sent now.
     pub async fn defer_attrs(
         self: &Arc<Self>,
@@ -215,7 +217,7 @@ impl Pending {
         let Some(new) = self.new_files.get(id).filter(|new| new.maker == thread) else {
             return Ok(None);
         };
-        // The masters set the current time by their own clock.
+        // A change to the current time is not deferred, since the masters use their own clock for it.
         let is_now = [changes.atime, changes.mtime].contains(&SetTime::Now);
         let Some(file) = self.handles.get(id).filter(|_| !is_now) else { return Ok(None) };
         if changes.mtime != SetTime::Keep {
@@ -257,7 +259,8 @@ impl Pending {
                 match (client.change(inode_path(id), changes).await, handles.get(id)) {
                     (Err(error), Some(file)) => {
                         if hides_data {
-                            // The program would go on to write what only some may read.
+                            // Fail the handles, or the program would write private data to a file whose mode
+                            // is too permissive.
                             handles.lose(id, |_| true);
                         }
                         file.fails(error).await

@@ -23,7 +23,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, RwLock};
 
-/// When all changes are sent, the mount returns the rest within this time. Otherwise the masters take it back themselves.
+/// Timeout for returning reserved files and delegations when the mount ends. After it, the masters reclaim
+/// them on their own.
 const END_WAIT: Duration = Duration::from_secs(2);
 /// While changes wait, the mount checks this often whether a batch is due.
 const TICK: Duration = Duration::from_millis(5);
@@ -32,11 +33,11 @@ const AGAIN: Duration = Duration::from_millis(50);
 /// This client counts as removed when the masters have refused it for this long. For a moment, a master that lacks the
 /// latest log entries can refuse a valid client.
 const REMOVED_AFTER: Duration = Duration::from_secs(5);
-/// How long the masters may take to say what has to be returned.
+/// Timeout of the request that renews the delegations and polls for recalls.
 const RECALLS_LIMIT: Duration = Duration::from_secs(5);
 /// More inode numbers are reserved when fewer than this are left.
 const NUMBERS_LOW: u64 = 1024;
-/// The holder of a mount that is not registered yet. Real ones are random.
+/// The holder id of a mount that is not registered yet. Real ids are random.
 const NO_HOLDER: ClientId = ClientId(1);
 
 /// The changes of a mount that the masters do not know yet, and all that is needed to send them.
@@ -48,7 +49,7 @@ pub struct WriteBehindSender {
     core: Mutex<Core>,
     /// Whether the masters knew `Feature::WideDelegations` when the mount began.
     is_wide: bool,
-    /// The id for delegations.
+    /// The id under which this mount holds its delegations.
     holder: Mutex<ClientId>,
     /// Reserved files for each policy.
     files: Mutex<BTreeMap<Policy, VecDeque<Reserved>>>,
@@ -56,13 +57,14 @@ pub struct WriteBehindSender {
     chunks: Mutex<HashMap<FileId, ChunkInfo>>,
     /// Held while inodes are reserved.
     reserving: tokio::sync::Mutex<()>,
-    /// Changes that this mount makes at the masters hold it to read. A directory gets its table while nobody does.
+    /// Held shared during direct changes at the masters, and exclusively while a delegation is acquired and
+    /// its directory listed.
     pub turn: RwLock<()>,
-    /// Directories whose delegation was refused: when, and whether no program needed it yet.
+    /// Directories whose delegation was refused: when, and whether the request was only a prefetch.
     refused: Mutex<HashMap<FileId, (Instant, bool)>>,
     /// Held while delegations are requested.
     requesting: tokio::sync::Mutex<()>,
-    /// Held by the task that requests directories early.
+    /// Held by the task that prefetches delegations.
     early_task: tokio::sync::Mutex<()>,
     predictor: Mutex<DelegationPredictor>,
     tree_removal: Mutex<TreeRemoval>,
@@ -70,11 +72,11 @@ pub struct WriteBehindSender {
     wake: Notify,
     /// Wakes programs when changes were sent.
     progress: Notify,
-    /// What programs have written to new files.
+    /// The cached contents of new files.
     pub contents: NewContents,
     /// How many programs wait for the masters.
     waiting: AtomicUsize,
-    /// Whether changes were lost. Then this mount takes no more.
+    /// Whether delayed changes were lost. The mount then refuses all further changes.
     is_lost: AtomicBool,
     /// Whether the mount ends, and its delegations with it.
     is_ending: AtomicBool,
@@ -115,7 +117,7 @@ impl WriteBehindSender {
             }),
             _ => io::Error::other(error),
         };
-        // A mount works without delegations while the masters are full. They know no holder then, so `renew` registers one later.
+        // A mount works without delegations while the masters are full. `renew` registers a holder later.
         let is_full = |error: &Error| error.code() == Some(Code::MasterFull);
         let holder = match client.begin_delegations(name.clone()).await {
             Err(error) if is_full(&error) => {
@@ -158,12 +160,11 @@ impl WriteBehindSender {
         Ok(sender)
     }
 
-    /// The tables and the queue.
+    /// Locks the write-behind state: the directory tables and the queue of changes.
     pub fn core(&self) -> CoreGuard<'_> {
         CoreGuard::lock(self)
     }
 
-    /// Predicts which directories to request.
     pub fn predictor(&self) -> MutexGuard<'_, DelegationPredictor> {
         self.predictor.lock().expect("never poisoned")
     }
@@ -181,12 +182,12 @@ impl WriteBehindSender {
         *self.holder.lock().expect("never poisoned")
     }
 
-    /// Has the waiting changes be sent soon. Call this after each change.
+    /// Wakes the sending task. Call this after queueing a change.
     pub fn changed(&self) {
         self.wake.notify_one();
     }
 
-    /// Sends batches one after another, and returns directories. Runs until the mount ends.
+    /// Sends batches one after another, and gives delegations back. Runs until the mount ends.
     async fn send_changes(self: Arc<Self>) {
         let mut removed_since = None;
         loop {
@@ -216,7 +217,8 @@ impl WriteBehindSender {
         }
     }
 
-    /// Sends a batch. `removed_since` tells since when the masters refuse this client as removed.
+    /// Sends a batch. `removed_since` tracks when the masters first refused this client's credential as
+    /// removed.
     async fn send(&self, number: u64, changes: Vec<Change>, removed_since: &mut Option<Instant>) {
         let holder = self.holder();
         let request = DelegationRequest::Batch { holder, number, changes };
@@ -224,7 +226,7 @@ impl WriteBehindSender {
             Ok(reply) => {
                 *removed_since = None;
                 if let Some(DelegationReply::Recalls(recalls)) = reply {
-                    // A quota is almost used up.
+                    // The masters reply with recalls when a quota is almost used up.
                     self.core().recalled(&recalls, boot_time());
                 }
                 let named = self.core().answered();
@@ -247,7 +249,8 @@ impl WriteBehindSender {
         tokio::time::sleep(AGAIN).await;
     }
 
-    /// A new file has got its name: from now on it is like others.
+    /// Called when the masters have a new file's name. Unpins the file, after reporting its length if
+    /// necessary.
     fn on_named(&self, named: Named) {
         if named.is_open {
             self.forget_chunk(named.file);
@@ -269,7 +272,7 @@ impl WriteBehindSender {
         });
     }
 
-    /// Other clients may change files from now on.
+    /// Discards the cached contents of new files, which other clients may change from now on.
     fn forget_contents(&self) {
         self.contents.forget_all();
         self.handles.early_reads().forget_known();
@@ -277,7 +280,8 @@ impl WriteBehindSender {
 
     async fn return_directories(&self, directories: Vec<FileId>) {
         const AT_ONCE: usize = 1024;
-        // Nobody gets a directory again for a while if another client needs it.
+        // Return recalled and idle directories separately: the masters do not delegate a recalled one again
+        // for a while.
         let recalled = self.core().is_wanted(directories[0]);
         let directories: Vec<FileId> = {
             let core = self.core();
@@ -295,7 +299,7 @@ impl WriteBehindSender {
         }
     }
 
-    /// Renews the delegations, and hears which ones other clients need. Runs until the mount ends.
+    /// Renews the delegations, and receives their recalls. Runs until the mount ends.
     async fn renew(self: Arc<Self>) {
         while !self.is_lost.load(Ordering::Acquire) {
             let sent = boot_time();
@@ -322,18 +326,18 @@ impl WriteBehindSender {
         }
     }
 
-    /// The masters have ended the delegations. A part of the changes must not be sent: programs would go on as if the
-    /// rest were there.
+    /// Called when the masters have revoked the delegations. Discards all unsent changes: if only some were
+    /// sent, programs would assume that the rest had been applied, too.
     fn lose(&self, holder: ClientId, error: &Error) {
         if holder != self.holder() {
-            // This is an answer from before the mount has registered again.
+            // The error is about an earlier registration of this mount.
             return;
         }
         let ((changes, oldest), is_lost) = {
             let mut core = self.core();
             let unsent = core.unsent(boot_time());
             let is_lost = core.lose();
-            // Programs that wait must not see one without the other.
+            // Set the flag under the lock, so that no waiter takes the emptied queue for a success.
             self.is_lost.fetch_or(is_lost, Ordering::AcqRel);
             (unsent, is_lost)
         };
@@ -359,7 +363,8 @@ impl WriteBehindSender {
         }
     }
 
-    /// A closed file cannot be written: its program has seen no error. Later changes must not be sent without it.
+    /// Called when the flush of a closed file fails, unnoticed by its program. Later changes must not be sent
+    /// without that file, so they are lost, too.
     fn on_write_failed(&self, file: FileId, error: &Error) {
         let (changes, oldest) = {
             let mut core = self.core();
@@ -378,8 +383,8 @@ impl WriteBehindSender {
         if self.is_lost.load(Ordering::Acquire) { Err(Errno::EIO) } else { Ok(()) }
     }
 
-    /// Waits until the masters have all changes up to this one. They had it if delegations without unsent changes were
-    /// lost since: then the numbers begin anew.
+    /// Waits until the masters have all changes up to number `change`. If `losses` has changed without an
+    /// error, the delegations were lost with nothing unsent, and the numbering has restarted.
     async fn send_to(&self, change: u64, losses: u64) -> Outcome<()> {
         self.wait(|core, _| core.losses() != losses || core.is_sent(change)).await
     }
@@ -417,7 +422,7 @@ impl WriteBehindSender {
         Ok(())
     }
 
-    /// Waits until the masters have all changes that concern these inodes.
+    /// Waits until the masters have all changes that affect these inodes.
     pub async fn send_for(&self, inodes: &[FileId]) -> Outcome<()> {
         let (last, losses) = {
             let core = self.core();
@@ -438,7 +443,6 @@ impl WriteBehindSender {
         self.send_to(last, losses).await
     }
 
-    /// Remembers the chunk of a new file.
     pub fn remember_chunk(&self, file: FileId, chunk: ChunkInfo) {
         let mut chunks = self.chunks.lock().expect("never poisoned");
         if chunks.len() >= CHUNKS_MAX {
@@ -447,13 +451,13 @@ impl WriteBehindSender {
         chunks.insert(file, chunk);
     }
 
-    /// The chunk of a file that has this length and no other chunk.
+    /// The cached chunk of a new file, if `length` fits into that one chunk.
     pub fn chunk(&self, file: FileId, length: u64, chunk_bytes: u64) -> Option<ChunkInfo> {
         let chunk = self.chunks.lock().expect("never poisoned").get(&file).cloned()?;
         (length <= chunk_bytes).then_some(ChunkInfo { length, ..chunk })
     }
 
-    /// A file may get other chunks.
+    /// Discards the cached chunk of a file that may get further chunks.
     pub fn forget_chunk(&self, file: FileId) {
         self.chunks.lock().expect("never poisoned").remove(&file);
     }
@@ -463,9 +467,9 @@ impl WriteBehindSender {
         let Some(open) = self.handles.get(file) else { return };
         let sender = self.clone();
         client::begin(&tokio::runtime::Handle::current(), async move {
-            // As long as this task waits for them.
+            // Keep retrying the file's writes for as long as this task waits for them.
             let _persistent = open.persist();
-            // A program was told of errors before the close, and has closed the file all the same.
+            // Ignore the errors that the program had already received before it closed the file.
             let known = open.known_errors();
             loop {
                 let length = match open.sync_persistently(known).await {
@@ -513,7 +517,8 @@ impl WriteBehindSender {
             tracing::error!(%mount, changes, oldest_ms, "delayed changes are lost, because the mount ends and the masters do not take them: repeat what was done from `oldest_ms` before this line on");
         }
         if sent.is_ok() {
-            // Otherwise, the masters would drop changes that are on their way.
+            // End the delegations only after a complete flush, or the masters would discard changes in
+            // flight.
             self.is_ending.store(true, Ordering::Release);
             let end = self.client.delegation(DelegationRequest::End { holder: self.holder() });
             let _ = tokio::time::timeout(END_WAIT, end).await;

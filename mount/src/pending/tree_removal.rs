@@ -4,7 +4,7 @@
 use common::FileId;
 use std::time::{Duration, Instant};
 
-/// A program that has removed nothing for this long does something else.
+/// A tree removal counts as over after this time without a removed name.
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// The thread that has last removed a directory.
@@ -13,9 +13,9 @@ pub struct TreeRemoval(Option<Remover>);
 
 struct Remover {
     thread: u32,
-    /// When it has last removed a name.
+    /// When the thread last removed a name.
     last: Instant,
-    /// The directory that it has entered last.
+    /// The directory that the thread last looked up.
     entered: Option<FileId>,
 }
 
@@ -30,7 +30,8 @@ impl TreeRemoval {
         }
     }
 
-    /// A thread looks up a directory. Returns whether it will probably remove it.
+    /// Records a thread's lookup of a directory. Returns whether the thread will probably remove that
+    /// directory.
     pub fn on_entered(&mut self, thread: u32, directory: FileId, now: Instant) -> bool {
         let remover = self.remover(now).filter(|remover| remover.thread == thread);
         remover.map(|remover| remover.entered = Some(directory)).is_some()

@@ -1,4 +1,4 @@
-//! What a mount with write-behind answers and changes without the masters. Each `try_` method returns `None`
+//! The operations that write-behind performs locally. Each `try_` method returns `None`
 //! if the masters have to do it: in directories that are not delegated, and for operations that are never
 //! delayed, such as hard links between directories.
 
@@ -16,7 +16,8 @@ use fuser::FileHandle;
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
-/// For how long the kernel may keep names in delegated directories. They are dropped before the directory is returned.
+/// The kernel's TTL for names in delegated directories. They are invalidated before the delegation is
+/// returned.
 const DELEGATED: Span = Span::from_ms(CACHE_MS);
 
 fn now_ns() -> i64 {
@@ -36,7 +37,7 @@ fn place((directory, name): &EntryName) -> Place {
 }
 
 impl Pending {
-    /// Asks the tables and the queue. Without write-behind, the answer is no.
+    /// Evaluates a predicate on the write-behind state. Returns `false` without write-behind.
     fn ask(&self, question: impl FnOnce(&mut WriteBehind) -> bool) -> bool {
         self.sender.as_ref().is_some_and(|sender| question(&mut sender.core()))
     }
@@ -61,7 +62,7 @@ impl Pending {
         self.ask(|core| core.must_send_before_write(file, end))
     }
 
-    /// Whether the masters get the name of a new file later.
+    /// Whether the name of a new file is still queued for the masters.
     pub fn has_unsent_name(&self, file: FileId) -> bool {
         self.ask(|core| core.has_unsent_name(file))
     }
@@ -71,14 +72,14 @@ impl Pending {
         self.ask(|core| core.has_open_bytes(file))
     }
 
-    /// An inode gets another name at the masters: delays no more changes of it, and waits for those before.
+    /// Prepares a hard link at the masters: stops delaying changes of the inode, and flushes the queued ones.
     pub async fn on_linked(&self, inode: FileId) -> Outcome<()> {
         let Some(sender) = &self.sender else { return Ok(()) };
         sender.core().linked(inode);
         sender.send_for(&[inode]).await
     }
 
-    /// Adds what an open file knows better.
+    /// Updates the length and times in `attr` from the open file, if there is one.
     async fn with_open_file(&self, mut attr: Attr) -> Outcome<Attr> {
         if attr.kind == FileKind::File
             && !self.has_unsent_name(attr.file)
@@ -98,7 +99,7 @@ impl Pending {
         self.with_open_file(attr).await.map(Some)
     }
 
-    /// For how long the kernel may cache what only this mount can change at present.
+    /// The kernel's TTLs for a name and an inode that delegations of this mount cover.
     pub fn delegated_ttls(&self, place: Option<(FileId, &[u8])>, inode: FileId) -> Ttls {
         let Some(sender) = &self.sender else { return Ttls::default() };
         let (now, mut core) = (boot_time(), sender.core());
@@ -109,7 +110,8 @@ impl Pending {
             self.client.tell_kernel(directory, Some(name), inode, until);
             ttls.name = left;
         } else if place.is_some() {
-            // The name of a delegated directory can be in one that is not, and so in the cache.
+            // The parent of a delegated directory need not be delegated. Then the name cache determines the
+            // TTL.
             ttls.name = duration(self.client.kernel_times(place, Some(inode), 0).name);
         }
         if let Some(home) = core.home(inode, now) {
@@ -119,14 +121,14 @@ impl Pending {
         ttls
     }
 
-    /// What a name leads to, as far as a delegation tells, for a thread of a program.
+    /// Resolves a name for a thread in the table of a delegated directory.
     pub async fn look_up_delegated(&self, (directory, name): &EntryName, thread: u32) -> Outcome<Found> {
         let Some(sender) = &self.sender else { return Ok(Found::Unknown) };
         let below = sender.core().subdirectory(*directory, name);
         if let Some(below) =
             below.filter(|below| sender.tree_removal().on_entered(thread, *below, Instant::now()))
         {
-            // Only changes fail after a loss.
+            // Ignore the error: lookups keep working after delayed changes were lost.
             let _ = sender.may_change(below).await;
         }
         let found = sender.core().look_up(*directory, name, boot_time());
@@ -141,7 +143,7 @@ impl Pending {
         self.sender.as_ref()?.core().listed_attr(inode)
     }
 
-    /// A lookup has found a directory, whose delegation may be needed soon.
+    /// Reports a looked-up directory to the predictor, since its delegation may be needed soon.
     pub fn on_directory_found(&self, directory: &Attr, parent: FileId) {
         if let Some(sender) = &self.sender {
             sender.predictor().found(directory, parent);
@@ -169,7 +171,7 @@ impl Pending {
         Some((entries.into_iter().map(known).collect(), more))
     }
 
-    /// The queue, if this mount can delay a change in a directory.
+    /// The write-behind sender, if this mount can delay a change in a directory.
     async fn queue_for(&self, directory: FileId) -> Outcome<Option<&Arc<WriteBehindSender>>> {
         let Some(sender) = &self.sender else { return Ok(None) };
         Ok(sender.may_change(directory).await?.then_some(sender))
@@ -210,7 +212,7 @@ impl Pending {
         Ok(removed.map(drop))
     }
 
-    /// Gives a file another name.
+    /// Queues the creation of a hard link.
     pub async fn try_link_delayed(&self, file: FileId, name: &EntryName) -> Outcome<Option<Attr>> {
         if !self.sender.as_ref().is_some_and(|sender| sender.can_link()) || !self.holds(name.0) {
             return Ok(None);
@@ -221,7 +223,7 @@ impl Pending {
         }
     }
 
-    /// Returns the attributes of what was moved.
+    /// Queues a rename. Returns the attributes of the moved inode.
     pub async fn try_rename_delayed(
         &self,
         old: &EntryName,
@@ -239,7 +241,8 @@ impl Pending {
         Ok(self.try_delay(new.0, rename).await?.map(|(moved, _)| moved))
     }
 
-    /// Creates a file that a program opens. After one `with_chunk` is open, call `pin_until_named`.
+    /// Queues the creation of a file that a program opens. If `with_chunk` is set, call `pin_until_named`
+    /// once the file is open.
     pub async fn try_create_delayed(
         &self,
         name: &EntryName,
@@ -266,7 +269,7 @@ impl Pending {
         Ok(Some(ExactStat::of_new(attr, Some(chunk))))
     }
 
-    /// Keeps a new file open until it has its name: until then only this mount knows its data.
+    /// Keeps a new file open until the masters have its name: until then only this mount knows its data.
     pub fn pin_until_named(&self, file: FileId) {
         let Some(sender) = &self.sender else { return };
         self.handles.pin(file);
@@ -277,8 +280,8 @@ impl Pending {
         sender.changed();
     }
 
-    /// Changes attributes, but not the length. Unless only this mount can have changed the inode, it needs
-    /// the directory in which the kernel has found it, and its current attributes.
+    /// Queues a change of attributes other than the length. If the inode's attributes are not known locally,
+    /// the callbacks `parent` and `stat` supply its directory and its current attributes.
     pub async fn try_set_attr_delayed<F: Future<Output = Outcome<Attr>>>(
         &self,
         inode: FileId,
@@ -305,8 +308,8 @@ impl Pending {
         };
         if changes.mtime != SetTime::Keep {
             match self.handles.get(inode) {
-                // This can wait until the bytes are on all replicas. The time counts from the answer on all the same: the
-                // masters get it with the name.
+                // Do not await this: it can block until all replicas have the data. The new mtime still
+                // applies from the reply on, since the masters get it with the name.
                 Some(file) if self.has_unsent_name(inode) => file.forget_time_in_turn(),
                 Some(file) => file.forget_time().await,
                 None => self.client.forget_mtime(inode).await,
@@ -342,30 +345,29 @@ impl Pending {
         Ok(Some(seen))
     }
 
-    /// What programs have written to new files.
+    /// The cached contents of new files; `None` without write-behind.
     pub fn contents(&self) -> Option<&NewContents> {
         self.sender.as_ref().map(|sender| &sender.contents)
     }
 
-    /// A handle is gone through which a program could write to a file.
+    /// Called when a writable handle of a file is released.
     pub fn on_writer_released(&self, file: FileId) {
         if let Some(sender) = &self.sender {
             sender.core().writer_released(file);
         }
     }
 
-    /// A program has written to a file, up to `end`.
+    /// Records a write to a file up to the offset `end`.
     pub fn on_written(&self, file: FileId, end: u64) {
         if let Some(sender) = &self.sender {
             sender.core().written(file, end, now_ns());
         }
     }
 
-    /// A program closes a small new file, or one of several descriptors of it. Returns whether it need not
-    /// wait: then the bytes are sent in the background, and the name follows them.
+    /// Called when a descriptor of a small new file is closed. Returns whether `close` can return at once:
+    /// the data is then flushed in the background, followed by the name.
     pub fn try_close_delayed(&self, file: FileId) -> bool {
-        // While changes wait for long, this program waits, too. So it hears of a write that has failed before
-        // the close.
+        // While the queue is backed up, `close` waits, too, and so reports a write that has already failed.
         let is_delayed = self.ask(|core| !core.is_full(boot_time()) && core.closes_later(file));
         self.sender.iter().filter(|_| is_delayed).for_each(|sender| sender.finish_file(file));
         is_delayed

@@ -1,5 +1,5 @@
-//! Tells `client::file_view` what programs write and which lengths the masters report, and carries out what
-//! it decides: the lengths in answers to the kernel, and the pages to drop around a write.
+//! Feeds local writes and the lengths that the masters report into `client::file_view`, and applies its
+//! decisions: which length the kernel gets, and which pages to invalidate around a write.
 
 use crate::kernel::Outcome;
 use crate::kernel::attr::{KernelAttr, times};
@@ -14,16 +14,18 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// The writes whose answers wait without a limit until the kernel has dropped a page. Asynchronous ones count among its background
-/// requests, and so do the reads and write-backs for which a drop waits.
+/// Limits the writes that wait for a page invalidation without a timeout. Asynchronous writes occupy the
+/// kernel's background request slots, which the reads and write-backs that block an invalidation also need.
 static WAITING_WRITES: Semaphore = Semaphore::const_new(crate::BACKGROUND_MAX as usize / 2);
-/// So further writes wait only this long.
+/// Timeout of the invalidation for a direct write that gets no permit from `WAITING_WRITES`.
 const CROWDED_DROP_WAIT: Duration = Duration::from_secs(1);
-/// A buffered write keeps its last page locked if that was not in the cache, which the mount cannot know. Such a page has no
-/// wrong bytes, and its drop ends only after the answer.
+/// Timeout of the invalidation for a buffered write. Such a write keeps its last page locked if that page was
+/// not cached, which the mount cannot know. The page is not stale, and its invalidation blocks until the
+/// reply.
 const BUFFERED_DROP_WAIT: Duration = Duration::from_millis(50);
 
-/// Waits until the kernel has dropped pages for a write, unless the drop seems to wait for that write. It then goes on.
+/// Waits for the page invalidation of a write. Times out if the invalidation seems blocked by the write
+/// itself; it then continues in the background.
 async fn wait_for_drop(path: WritePath, dropped: impl Future) {
     let permit = (path == WritePath::Direct).then(|| WAITING_WRITES.try_acquire());
     let limit = match permit {
@@ -38,7 +40,7 @@ pub fn measured(attr: &Attr, age: Age) -> Measured {
     Measured { length: attr.length, times: times(attr), rights: (attr.mode, attr.uid, attr.gid), age }
 }
 
-/// A change of a file's data by a program here, until the kernel gets the answer.
+/// Tracks a local change of a file's data until the kernel gets the reply.
 pub struct Writing {
     kernel: Arc<KernelView>,
     id: FileId,
@@ -48,13 +50,14 @@ pub struct Writing {
 }
 
 impl Writing {
-    /// It has ended at this offset, before the end that was planned.
+    /// Records the actual end offset of a write that may have been short.
     pub fn ended_at(mut self, end: u64) -> Writing {
         self.end = end;
         self
     }
 
-    /// Reads find the data now. If this returns a future, the kernel must get its answer only after that.
+    /// Marks the data as visible to reads. Returns the invalidation of stale pages, if any, which must finish
+    /// before the reply.
     pub fn written(mut self) -> Option<impl Future<Output = ()> + Send> {
         let written = |view: &mut FileView| view.written(boot_time(), self.end, self.path);
         let stale = self.kernel.inodes.view(self.id, written).flatten();
@@ -71,7 +74,7 @@ impl Writing {
         })
     }
 
-    /// The same for a caller that can wait, and whose write may have failed.
+    /// Commits the write and waits for its invalidation, unless the write has failed.
     pub async fn finish<T>(writing: Option<Writing>, outcome: Outcome<T>) -> Outcome<T> {
         if let Some(dropped) = writing.filter(|_| outcome.is_ok()).and_then(Writing::written) {
             dropped.await;
@@ -87,7 +90,7 @@ impl Drop for Writing {
     }
 }
 
-/// A write that replaces data, until no page can hide or undo it.
+/// Tracks a write that replaces data, until no cached page can hide or undo it.
 pub struct Overwriting {
     kernel: Arc<KernelView>,
     id: FileId,
@@ -96,7 +99,7 @@ pub struct Overwriting {
 }
 
 impl Overwriting {
-    /// Has the kernel write back and drop its pages in the range of the write.
+    /// Makes the kernel write back and invalidate its pages in the range of the write.
     pub async fn drop_pages(&mut self) {
         let stale = self.kernel.inodes.view(self.id, |view| view.must_drop_for(&mut self.write)).flatten();
         if let Some(Range { start, end }) = stale {
@@ -105,7 +108,7 @@ impl Overwriting {
         }
     }
 
-    /// Carries out the write, with a drop before and after it.
+    /// Runs `write`, and invalidates the pages in its range before and afterwards.
     pub async fn around<T>(overwriting: Option<Overwriting>, write: impl Future<Output = T>) -> T {
         let Some(mut overwriting) = overwriting else { return write.await };
         overwriting.drop_pages().await;
@@ -122,7 +125,8 @@ impl Drop for Overwriting {
 }
 
 impl KernelView {
-    /// A program begins to write past the kernel's pages, zeros if there is no data. Returns `None` if that replaces no data.
+    /// Registers a write that bypasses the page cache; without `data`, it writes zeros. Returns `None` if it
+    /// replaces no data.
     pub fn begin_overwrite(
         self: &Arc<Self>,
         id: FileId,
@@ -133,7 +137,8 @@ impl KernelView {
         Some(Overwriting { kernel: self.clone(), id, path: WritePath::Direct, write })
     }
 
-    /// Reads find a buffered write now. If a read can have overtaken it, also returns whether it has to be repeated.
+    /// Call this once a buffered write is visible to reads. If a read may have raced with the write, returns
+    /// a guard, and whether the write must be repeated.
     pub fn check_buffered(
         self: &Arc<Self>,
         id: FileId,
@@ -146,23 +151,23 @@ impl KernelView {
         Some((Overwriting { kernel: self.clone(), id, path: WritePath::Buffered, write }, must_repeat))
     }
 
-    /// Whether the kernel may have pages that a direct write at this offset makes old.
+    /// Whether the kernel may have pages that a direct write at this offset makes stale.
     pub fn has_pages_from(&self, id: FileId, offset: u64) -> bool {
         self.inodes.view(id, |view| view.has_pages_from(offset)) == Some(true)
     }
 
-    /// What to store of pages that the kernel writes back from a mapping.
+    /// The bytes to store when the kernel writes back these pages of a memory mapping.
     pub fn written_back<'a>(&self, id: FileId, offset: u64, pages: &'a [u8]) -> Cow<'a, [u8]> {
         self.inodes.view(id, |view| view.written_back(offset, pages)).unwrap_or(Cow::Borrowed(pages))
     }
 
-    /// A program begins to change an open file up to this offset.
+    /// Registers a local change of an open file up to the offset `end`.
     pub fn begin_write(self: &Arc<Self>, id: FileId, end: u64, path: WritePath) -> Option<Writing> {
         self.inodes.view(id, |view| view.begin_write(end, path))?;
         Some(Writing { kernel: self.clone(), id, end, path, is_written: false })
     }
 
-    /// Gives attributes the length that the kernel gets now.
+    /// Replaces the length in `stat` by the length that the kernel may be given now.
     pub(super) fn with_kernel_length(&self, mut stat: KernelAttr) -> KernelAttr {
         if stat.attr.kind == FileKind::File {
             let (id, found) = (stat.attr.file, measured(&stat.attr, stat.age));
@@ -174,13 +179,14 @@ impl KernelView {
         stat
     }
 
-    /// Whether the kernel can get these attributes as they are.
+    /// Whether the length in `attr` is the one that the kernel already has, and is up to date.
     pub fn has_kernel_length(&self, attr: &Attr) -> bool {
         let agrees = |view: &mut FileView| view.length() == attr.length && !view.is_behind();
         self.inodes.view(attr.file, agrees).unwrap_or(true)
     }
 
-    /// Takes the length of a file for a call that began at this time. If it returns `false`, the call must ask again.
+    /// Records a file's length, fetched for a call that started at `began`. Returns `false` if the caller
+    /// must fetch it again.
     pub fn learn(&self, began: Time, attr: &Attr, age: Age) -> bool {
         let learn = |view: &mut FileView| view.learn(boot_time(), began, &measured(attr, age));
         self.inodes.view(attr.file, learn).unwrap_or(true)

@@ -1,6 +1,6 @@
 //! The inodes that the kernel knows, or will know when an answer reaches it, and what it knows of each.
 //!
-//! - **Names**, as far as this mount's answers tell. The kernel drops names without saying so, so some of
+//! - **Names**, as sent in this mount's replies. The kernel evicts names silently, so some of
 //!   these may be gone already.
 //! - **Set-id bits.** With `FUSE_HANDLE_KILLPRIV_V2`, the mount has to remove them when a file is written,
 //!   truncated or given to another owner. In return, the kernel does not ask for the file's capabilities
@@ -25,13 +25,13 @@ use std::ops::Bound;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-/// Whoever holds it may notify the kernel of changes that others have made to a file.
+/// Serializes the notifications that show the kernel remote changes of one file.
 pub type Turn = Arc<tokio::sync::Mutex<()>>;
 
 /// An inode stays until the kernel has forgotten it, and has released its handles.
 pub struct KernelInodes {
     table: Mutex<Table>,
-    /// How many inodes have set-id bits to remove. It is mostly 0, and then writes need not take the lock.
+    /// Number of inodes with set-id bits to clear. Usually 0, which lets writes skip the lock.
     set_id_files: AtomicUsize,
 }
 
@@ -45,21 +45,21 @@ struct Table {
 }
 
 struct Inode {
-    /// Call `save` after each change.
+    /// The journal's copy of this inode. Call `save` after each change.
     record: Record,
-    /// How many answers with it the kernel has got since it last forgot all of them.
+    /// The FUSE lookup count: replies with this inode that the kernel has not yet released by `forget`.
     answers: u64,
     view: Option<Box<FileView>>,
-    /// For an open file.
+    /// Set while the file is open.
     turn: Option<Turn>,
     names: Vec<Arc<EntryName>>,
-    /// Known from its first name on.
+    /// `None` until the inode's first name is recorded.
     class: Option<Class>,
-    /// The last attributes, unless it is a regular file.
+    /// The attributes last sent to the kernel. Not kept for regular files.
     attr: Option<LastAttr>,
     /// The mode without set-id bits, if there are any to remove.
     cleared_mode: Option<u32>,
-    /// A bit for each of `ACL_XATTRS` that it has, as in `Attr::device`.
+    /// A bit for each of `ACL_XATTRS` that the inode has, as in `Attr::device`.
     acls: u32,
 }
 
@@ -140,7 +140,7 @@ impl KernelInodes {
         self.table.lock().expect("never poisoned")
     }
 
-    /// The kernel is about to get an answer with this inode.
+    /// Increments the lookup count. Call this before sending a reply with the inode.
     pub fn count_answer(&self, id: FileId) {
         let mut table = self.table();
         let inode = table.inode(id);
@@ -148,28 +148,27 @@ impl KernelInodes {
         inode.save();
     }
 
-    /// The kernel has forgotten so many of these answers.
+    /// Decrements the lookup count, as for the kernel's `forget` request.
     pub fn forget(&self, id: FileId, answers: u64) {
         self.release(id, |inode| inode.answers = inode.answers.saturating_sub(answers));
     }
 
-    /// Whether the kernel can know an inode, now or soon.
+    /// Whether the kernel has this inode cached, or a reply with it is in flight.
     pub fn contains(&self, id: FileId) -> bool {
         self.table().inodes.get(&id).is_some_and(|inode| inode.answers > 0)
     }
 
-    /// Uses the view of a file, if the kernel knows it.
+    /// Calls `how` with the file's `FileView`, if the kernel knows the file.
     pub fn view<T>(&self, id: FileId, how: impl FnOnce(&mut FileView) -> T) -> Option<T> {
         self.change(id, |inode| inode.view.as_deref_mut().map(how))?
     }
 
-    /// The same for a file that the kernel gets with this length if it does not know it yet. Call
-    /// `count_answer` first.
+    /// Like `view`, but creates a missing view with this length. Call `count_answer` first.
     pub fn view_or_new<T>(&self, id: FileId, length: u64, how: impl FnOnce(&mut FileView) -> T) -> Option<T> {
         self.change(id, |inode| how(inode.view.get_or_insert_with(|| Box::new(FileView::new(length)))))
     }
 
-    /// A program opens a file. If it has just created it, the kernel will get it with this length.
+    /// Counts a new handle. `length` is the initial length of a file that was just created.
     pub fn add_handle(&self, id: FileId, length: u64) {
         let mut table = self.table();
         let inode = table.inode(id);
@@ -182,12 +181,11 @@ impl KernelInodes {
         self.release(id, |inode| inode.view.iter_mut().for_each(|view| view.remove_handle(is_writer)));
     }
 
-    /// The turn of a file, if it is open.
     pub fn turn(&self, id: FileId) -> Option<Turn> {
         self.table().inodes.get(&id)?.turn.clone()
     }
 
-    /// Takes a reference away from an inode, and removes what no other one keeps.
+    /// Lets `how` release a lookup or a handle, then removes the state that is no longer referenced.
     fn release(&self, id: FileId, how: impl FnOnce(&mut Inode)) {
         let table = &mut *self.table();
         let Some(inode) = table.inodes.get_mut(&id) else { return };
@@ -201,7 +199,7 @@ impl KernelInodes {
         if inode.view.as_ref().is_some_and(|view| view.is_open()) {
             return;
         }
-        // A turn that somebody holds must be the one of the next handle, too.
+        // Keep a refresh lock that a task still holds: the next handle must use the same lock.
         inode.turn.take_if(|turn| Arc::strong_count(turn) == 1);
         if inode.answers == 0 {
             self.set_mode(inode, 0);
@@ -209,7 +207,7 @@ impl KernelInodes {
         }
     }
 
-    /// The kernel gets a name, and the attributes of its inode. Call `count_answer` first.
+    /// Records a name and attributes that are sent to the kernel. Call `count_answer` first.
     pub fn record_name(&self, place: &EntryName, id: FileId, attr: &FileAttr) {
         let table = &mut *self.table();
         let Some(inode) = table.inodes.get_mut(&id) else { return };
@@ -225,7 +223,7 @@ impl KernelInodes {
         table.add_name(place, id);
     }
 
-    /// The kernel gets attributes without a name.
+    /// Records attributes that are sent to the kernel without a name.
     pub fn record_attr(&self, id: FileId, attr: &FileAttr) {
         let has_attr = |inode: &&mut Inode| matches!(inode.class, Some(Class::Directory | Class::Other));
         let table = &mut *self.table();
@@ -234,12 +232,12 @@ impl KernelInodes {
         }
     }
 
-    /// The kernel drops a name.
+    /// Records that a name leaves the kernel's cache.
     pub fn remove_name(&self, place: &EntryName) {
         self.table().remove_name(place);
     }
 
-    /// The kernel moves a name onto another one, or exchanges the two.
+    /// Records that the kernel moves a name onto another one, or exchanges the two.
     pub fn rename(&self, old: &EntryName, new: &EntryName, exchanges: bool) {
         let mut table = self.table();
         let (moved, other) = (table.remove_name(old), table.remove_name(new));
@@ -257,7 +255,7 @@ impl KernelInodes {
             .collect()
     }
 
-    /// A directory in which the kernel knows an inode, unless that is a directory itself.
+    /// A known parent directory of an inode. `None` if the inode is a directory.
     pub fn directory_of_file(&self, id: FileId) -> Option<FileId> {
         let table = self.table();
         let inode = table.inodes.get(&id).filter(|inode| inode.class != Some(Class::Directory))?;
@@ -279,7 +277,7 @@ impl KernelInodes {
         self.table().named.range((Bound::Excluded(after), Bound::Unbounded)).take(limit).copied().collect()
     }
 
-    /// The kernel gets the mode in these attributes, and learns from them which lists there are.
+    /// Records the mode that is sent to the kernel, and which access control lists the inode has.
     pub fn record_rights(&self, attr: &Attr) {
         let mut table = self.table();
         let Some(inode) = table.inodes.get_mut(&attr.file) else { return };
@@ -293,7 +291,7 @@ impl KernelInodes {
         inode.save();
     }
 
-    /// The mount has changed the mode of a file by itself.
+    /// Records a mode that the mount has set on its own, as when it clears set-id bits.
     pub fn record_mode(&self, id: FileId, mode: u32) {
         self.change(id, |inode| self.set_mode(inode, mode));
     }
@@ -312,12 +310,12 @@ impl KernelInodes {
         may_have_any.then(|| self.table().inodes.get(&id)?.cleared_mode)?
     }
 
-    /// An extended attribute was set. The kernel can ask for it before it gets new attributes.
+    /// Records a new access control list at once: the kernel can request it before it gets new attributes.
     pub fn record_xattr(&self, id: FileId, name: &[u8]) {
         self.change(id, |inode| inode.acls |= acl_bit(name));
     }
 
-    /// Whether this is the extended attribute of a list that an inode does not have.
+    /// Whether `name` is the extended attribute of an access control list that the inode lacks.
     pub fn lacks_acl(&self, id: FileId, name: &[u8]) -> bool {
         let bit = acl_bit(name);
         bit != 0 && self.table().inodes.get(&id).is_none_or(|inode| inode.acls & bit == 0)

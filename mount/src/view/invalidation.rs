@@ -1,4 +1,5 @@
-//! Has the kernel drop what it has cached, mostly because another client is about to change it.
+//! Invalidates the kernel's cached names, attributes and pages, mostly because another client is about to
+//! change them.
 
 use crate::kernel::EntryName;
 use crate::kernel::attr::duration;
@@ -18,15 +19,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// If an answer has taken longer than this to reach the kernel, it drops what the answer contains: it would keep that for
-/// too long.
+/// A reply that took longer than this to reach the kernel is invalidated, since its TTL would expire too
+/// late.
 const LATE: Duration = Duration::from_millis(25);
-/// Shortest wait for the lock of a directory. A program that waits for a processor can use a name after its time.
+/// Minimum time that an invalidation waits for a directory's lock. A preempted program can still use a name
+/// after its TTL.
 const LOCK_WAIT_MIN: Duration = Duration::from_millis(2);
-/// How often to look whether the kernel knows an inode by now.
+/// Interval between attempts to invalidate an inode whose reply is still in flight.
 const LOOK_AGAIN: Duration = Duration::from_micros(200);
 
-/// The way to the kernel.
+/// Sends FUSE notifications to the kernel.
 pub struct Kernel {
     notifier: Notifier,
     isolation: Arc<Isolation>,
@@ -35,8 +37,8 @@ pub struct Kernel {
 }
 
 impl Kernel {
-    /// Has the kernel drop the attributes of an inode, but no pages. Returns whether it knows the inode: `Notifier` does not
-    /// tell.
+    /// Invalidates an inode's attributes, but not its pages. Returns whether the kernel knows the inode,
+    /// which `Notifier` does not report.
     fn drop_attr(&self, ino: INodeNo) -> bool {
         /// `FUSE_NOTIFY_INVAL_INODE`
         const DROP: i32 = 2;
@@ -54,7 +56,7 @@ impl Kernel {
 }
 
 impl KernelView {
-    /// The file system is mounted.
+    /// Enables notifications to the kernel. Call this once the file system is mounted.
     pub fn connect(&self, notifier: Notifier, device: impl AsFd, offer: Offer) -> io::Result<()> {
         let isolation = Arc::new(Isolation::new(device.as_fd()));
         let (device, can_expire_names) = (device.as_fd().try_clone_to_owned()?, offer.can_expire_names());
@@ -67,14 +69,16 @@ impl KernelView {
         Ok(())
     }
 
-    /// Whether the kernel may cache names, present or absent. The mount must be able to take back a name that may still be
-    /// right. A kernel that cannot expire it could only drop it, which unmounts what is mounted there, and shows open files
-    /// as deleted. Such a kernel asks for each name, and the mount answers from its own cache.
+    /// Whether the kernel may cache positive and negative lookups. The mount must be able to revoke a name
+    /// that may still be valid. A kernel that cannot expire names could only invalidate them, which unmounts
+    /// file systems mounted there, and shows open files as deleted. Such a kernel sends every lookup, and the
+    /// mount replies from its own cache.
     pub(super) fn caches_names(&self) -> bool {
         self.kernel.get().is_some_and(|kernel| kernel.can_expire_names)
     }
 
-    /// Lets the kernel cache no more names and attributes, and waits until it uses none. The next worker could not drop them.
+    /// Stops the kernel's caching of names and attributes, and waits until all TTLs have expired. The next
+    /// worker could not invalidate these entries.
     pub async fn pause_caching(&self) {
         self.is_paused.store(true, Ordering::Release);
         self.client.pause_cache(true);
@@ -91,8 +95,8 @@ impl KernelView {
         self.is_paused.store(false, Ordering::Release);
     }
 
-    /// Forgets those of these deleted files that the kernel does not know. A worker that has crashed may have counted an
-    /// answer and not sent it, or taken the kernel's last word about a file with it.
+    /// Forgets each of these deleted files that the kernel does not know. A crashed worker may have counted a
+    /// reply without sending it, or lost a `forget` request.
     pub async fn forget_unknown(self: &Arc<Self>, files: Vec<FileId>) {
         let view = self.clone();
         let _ = tokio::task::spawn_blocking(move || {
@@ -108,7 +112,8 @@ impl KernelView {
         let KernelDrop { names, inodes, expired, expire_from, until, .. } = drop;
         let left = duration(until.since(boot_time())).max(LOCK_WAIT_MIN);
         let view = self.clone();
-        // The kernel may have to write pages of an inode that it is about to forget, and this mount has to answer that.
+        // This can block: the kernel may first write back pages of an inode that it evicts, and this mount
+        // must serve those writes.
         let attrs = tokio::task::spawn_blocking(move || {
             let Some(kernel) = view.kernel.get() else { return };
             for (inode, on_its_way) in inodes {
@@ -120,13 +125,13 @@ impl KernelView {
                 }
             }
         });
-        // Each waits for the lock of its directory, but not longer than the kernel uses the name.
+        // Each invalidation waits for its directory's lock, at most until the name's TTL expires.
         let names = names.into_iter().map(|(directory, name)| self.drop_name(directory, name));
         let names = futures::future::join(join_all(names), self.expire_all(expired, expire_from));
         let (_, _) = tokio::join!(attrs, tokio::time::timeout(left, names));
     }
 
-    /// Has the kernel ask again for names from this time on.
+    /// Waits until `from`, then expires these names, so that the kernel looks them up again.
     async fn expire_all(self: &Arc<Self>, names: Vec<EntryName>, from: Time) {
         if names.is_empty() || !self.caches_names() {
             return;
@@ -144,28 +149,30 @@ impl KernelView {
         self.notify_kernel(expire).await;
     }
 
-    /// Has the kernel drop the attributes of a file that a program is using. That never waits.
+    /// Invalidates the kernel's attributes of an open file. Never blocks.
     pub fn drop_attr_of_open(&self, id: FileId) {
         if let Some(kernel) = self.kernel.get() {
             kernel.drop_attr(self.ino(id));
         }
     }
 
-    /// Has the kernel drop a name that leads elsewhere now. It waits for the lock of the directory, also if this is cancelled.
+    /// Invalidates a name that no longer leads to the cached inode. The notification waits for the
+    /// directory's lock, even if this future is cancelled.
     pub async fn drop_name(&self, directory: FileId, name: Vec<u8>) {
         let (place, directory) = ((directory, name), self.ino(directory));
         self.inodes.remove_name(&place);
         self.notify_kernel(move |kernel| kernel.inval_entry(directory, OsStr::from_bytes(&place.1))).await;
     }
 
-    /// Has the kernel ask again for a name that may still be right. Unlike `drop_name`, this does not affect what is mounted
+    /// Makes the kernel revalidate a name that may still be valid. Unlike `drop_name`, this does not affect what is mounted
     /// there, nor programs whose working directory it is.
     pub(super) async fn expire_name(&self, directory: FileId, name: Vec<u8>) {
         let directory = self.ino(directory);
         self.notify_kernel(move |kernel| kernel.expire_entry(directory, OsStr::from_bytes(&name))).await;
     }
 
-    /// The kernel counts its time from when it gets an answer. If this thread stood still meanwhile, that is too late.
+    /// Invalidates a reply that was sent late. The kernel counts a TTL from the reply's arrival, so a stall
+    /// of this thread would extend it.
     pub fn expire_late(self: &Arc<Self>, began: Instant, place: Option<&EntryName>, attr: Option<&Attr>) {
         if began.elapsed() > LATE {
             let place = place.filter(|_| self.caches_names()).cloned();
@@ -181,14 +188,14 @@ impl KernelView {
         }
     }
 
-    /// Has the kernel drop the attributes of an inode, and write back and drop its pages in a range. The
-    /// length 0 stands for all from `offset` on, and a negative offset for none.
+    /// Invalidates an inode's attributes, and writes back and invalidates its pages in a range. A `len` of 0
+    /// means up to the end, and a negative `offset` no pages.
     pub async fn drop_pages(&self, id: FileId, offset: i64, len: i64) {
         let ino = self.ino(id);
         self.notify_kernel(move |kernel| kernel.inval_inode(ino, offset, len)).await;
     }
 
-    /// Extends the kernel's length of a file by storing the last byte, and drops the page with it again.
+    /// Extends the kernel's length of a file by storing the last byte, then invalidates that byte's page.
     pub async fn store_byte(&self, id: FileId, offset: u64, byte: u8) {
         let ino = self.ino(id);
         let store = move |kernel: Notifier| {

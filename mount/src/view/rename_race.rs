@@ -3,8 +3,8 @@
 //! A program here renames `new/1` to `run/1`, and another machine has just done the same. If the kernel looks up `new/1`
 //! before that and `run/1` after it, it finds the same inode behind both names. For rename(2) this means that nothing is to
 //! be done, so the kernel sends no request, and both programs believe that they have taken the job. So when a thread that
-//! renames something reaches a file that it has just reached by another name, the kernel has to drop that name first. If it
-//! cannot, since the rename has locked the directory, the thread gets `ESTALE`, and the kernel begins the call anew.
+//! renames something reaches a file that it has just reached by another name, the kernel must invalidate that name first. If it
+//! cannot, since the rename has locked the directory, the thread gets `ESTALE`, and the kernel restarts the system call.
 
 use crate::kernel::{CallingProcess, EntryName, Errno, Outcome};
 use crate::view::KernelView;
@@ -15,9 +15,9 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-/// With more files or threads than this, all are forgotten.
+/// The tables are cleared when they reach this many files or threads.
 const MAX: usize = 65_536;
-/// How long the kernel may take to drop a name. It waits for the calls that use the directory.
+/// Timeout for invalidating a name, which blocks on system calls that use the directory.
 const DROP_WAIT: Duration = Duration::from_millis(20);
 /// If a lookup takes longer, the kernel may have used another name from its cache that is outdated by now.
 const LONG: Duration = Duration::from_millis(CACHE_ANSWER_MS);
@@ -34,11 +34,11 @@ struct Reached {
 struct State {
     /// The last name of each file.
     files: HashMap<FileId, Reached>,
-    /// What the last lookup of each thread has led to.
+    /// The result of each thread's last lookup.
     threads: HashMap<u32, Reached>,
 }
 
-/// The names that the kernel was told last.
+/// The name last sent to the kernel, for each file and each thread.
 #[derive(Default)]
 pub struct MovedNames(Mutex<State>);
 
@@ -47,7 +47,7 @@ impl MovedNames {
         f(&mut self.0.lock().expect("never poisoned"))
     }
 
-    /// The kernel gets this name of a file. `thread` is set for a lookup.
+    /// Records a name that is sent to the kernel. `thread` is set if it answers a lookup.
     pub fn record(&self, attr: &Attr, place: EntryName, thread: Option<u32>) {
         let reached = Reached { file: attr.file, place, ctime_ns: attr.ctime_ns };
         self.with(|state| {
@@ -61,7 +61,7 @@ impl MovedNames {
         });
     }
 
-    /// A thread has looked up a name that does not exist.
+    /// Records that a thread's last lookup has failed.
     pub fn found_nothing(&self, thread: u32) {
         self.with(|state| _ = state.threads.remove(&thread));
     }
@@ -73,17 +73,18 @@ impl MovedNames {
 
     /// Whether the kernel has got a name of this file with attributes that may be newer than these.
     pub fn has_newer(&self, attr: &Attr) -> bool {
-        // Writes to an open chunk change no time.
+        // Writes to an unsealed chunk do not update the ctime.
         let is_newer = |reached: &Reached| attr.open.is_some() || reached.ctime_ns > attr.ctime_ns;
         self.with(|state| state.files.get(&attr.file).is_some_and(is_newer))
     }
 
-    /// Whether `KernelView::reached` has to look more closely.
+    /// Whether this lookup may race with a remote rename, and so needs `KernelView::check_rename_race`.
     pub fn is_suspicious(&self, attr: &Attr, place: &EntryName, thread: u32) -> bool {
         thread == 0 || self.outdated(attr, place, thread, Duration::ZERO).is_some()
     }
 
-    /// The name by which a thread may just have reached a file that has this one now, and not the other any more.
+    /// The former name of a file that is now at `place`, if the thread may just have resolved that former
+    /// name.
     fn outdated(&self, attr: &Attr, place: &EntryName, thread: u32, took: Duration) -> Option<EntryName> {
         let has_one = attr.kind == FileKind::Directory || attr.links <= 1;
         let is_old = |reached: &&Reached| {
@@ -100,7 +101,8 @@ impl MovedNames {
 }
 
 impl KernelView {
-    /// A lookup has led a thread to a file. It began at this time.
+    /// Records the result of a lookup that started at `began`. If the thread is renaming, first invalidates
+    /// the file's former name, or fails with `ESTALE`.
     pub async fn reached(
         self: &Arc<Self>,
         place: EntryName,

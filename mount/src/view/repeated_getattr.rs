@@ -1,6 +1,6 @@
-//! Attributes for which the kernel asks twice within one system call: if it may not keep those of a lookup or a creation, it
-//! asks again to check permissions, or to answer `stat`. A call may see what was there after it began, so the first answer
-//! is right for all of it.
+//! Caches attributes for the duration of one system call. If a lookup or creation returns a TTL of zero, the
+//! kernel sends `getattr` right afterwards, to check permissions or to answer `stat`. The first result was
+//! read after the call began, so it is valid for the whole call.
 
 use crate::kernel::attr::KernelAttr;
 use common::FileId;
@@ -8,14 +8,15 @@ use std::collections::HashMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-/// The second request comes sooner. Some calls need none, so a later one can belong to the thread's next call.
+/// A `getattr` within this time counts as part of the same system call. A later one may belong to the
+/// thread's next call.
 const ONE_CALL: Duration = Duration::from_millis(1);
 /// Maximum number of remembered threads. With more, all are forgotten.
 const THREADS_MAX: usize = 1024;
 /// Times of changes are kept in this many buckets, by file id modulo this number.
 const BUCKETS: usize = 64;
 
-/// The last answer to each thread, if the kernel may not keep it.
+/// The attributes last returned to each thread with a TTL of zero.
 #[derive(Default)]
 pub struct RepeatedGetattr(Mutex<Answers>);
 
@@ -30,16 +31,16 @@ fn bucket(file: FileId) -> usize {
 }
 
 impl RepeatedGetattr {
-    /// A thread is about to get these attributes, for which it asked at this time.
+    /// Remembers the attributes that a thread is about to get, and when it requested them.
     pub fn record(&self, (thread, asked): (u32, Instant), stat: KernelAttr) {
-        // All programs of another PID namespace have the number 0.
+        // Threads of other PID namespaces all have the id 0, and cannot be distinguished.
         if thread == 0 {
             return;
         }
         let mut answers = self.0.lock().expect("never poisoned");
         if answers.changed.get(&bucket(stat.attr.file)).is_some_and(|changed| *changed >= asked) {
-            // The kernel ignores them if they are older than a change by another thread, but would take them for the answer to
-            // a later question.
+            // These attributes predate another thread's change. The kernel ignores them now, but would accept
+            // them as the reply to a later request.
             return;
         }
         if answers.threads.len() >= THREADS_MAX {
@@ -48,14 +49,15 @@ impl RepeatedGetattr {
         answers.threads.insert(thread, (stat, Instant::now()));
     }
 
-    /// A program has changed a file.
+    /// Discards the cached attributes of a file that a program has changed.
     pub fn forget(&self, file: FileId) {
         let mut answers = self.0.lock().expect("never poisoned");
         answers.threads.retain(|_, (stat, _)| stat.attr.file != file);
         answers.changed.insert(bucket(file), Instant::now());
     }
 
-    /// The next request of a thread. If it is for the same attributes, returns them.
+    /// Removes the thread's cached attributes. Returns them if they are recent and belong to the file
+    /// `wanted`.
     pub fn next(&self, thread: u32, wanted: Option<FileId>) -> Option<KernelAttr> {
         let threads = &mut self.0.lock().expect("never poisoned").threads;
         let (stat, at) = if threads.is_empty() { None } else { threads.remove(&thread) }?;

@@ -1,5 +1,4 @@
-//! Answers the kernel with names and attributes, decides for how long it may cache them, and records what it
-//! has got.
+//! Replies to the kernel with names and attributes, chooses their TTLs, and records what was sent.
 
 use crate::Cache;
 use crate::kernel::attr::{KernelAttr, Ttls, dot_attr, duration, file_attr, rejected_attr};
@@ -19,12 +18,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// What is in a snapshot never changes.
+/// TTL of names and attributes in snapshots, which never change.
 const SNAPSHOT: Duration = Duration::from_secs(1);
 /// The unit of `statfs`, in bytes.
 const BLOCK_BYTES: u32 = 4096;
 
-/// A thread of a program looks up or makes a name.
+/// A thread's request to look up or create a name.
 #[derive(Clone)]
 pub struct EntryRequest {
     pub place: EntryName,
@@ -38,9 +37,9 @@ impl EntryRequest {
     }
 }
 
-/// An entry for an answer with attributes.
+/// A directory entry for a `readdirplus` reply.
 pub struct Listed {
-    /// The position after it.
+    /// The directory position after this entry.
     pub next: u64,
     pub name: Vec<u8>,
     pub stat: KernelAttr,
@@ -49,7 +48,7 @@ pub struct Listed {
 }
 
 impl KernelView {
-    /// The attributes for an answer that the kernel gets now, and for how long it may keep them and their name.
+    /// Records and returns the attributes and TTLs for a reply that is about to be sent.
     fn answer(&self, place: Option<&EntryName>, stat: &KernelAttr) -> (FileAttr, Ttls) {
         if stat.attr.kind == FileKind::File {
             self.handles.early_reads().check(&stat.attr);
@@ -59,7 +58,7 @@ impl KernelView {
         (FileAttr { ino: self.ino(stat.attr.file), ..file_attr(&stat.attr) }, self.ttls(place, &stat))
     }
 
-    /// The same for an answer with a name.
+    /// Like `prepare_attr`, but also counts the lookup and records the name.
     fn entry(&self, place: &EntryName, stat: &KernelAttr) -> (FileAttr, Ttls) {
         self.inodes.count_answer(stat.attr.file);
         let (attr, ttls) = self.answer(Some(place), stat);
@@ -88,24 +87,24 @@ impl KernelView {
             }
         };
         if !stat.is_exact || (self.cache == Cache::Strict && kind == FileKind::File) {
-            // Only its primary knows the length.
+            // Only the primary of the last chunk knows the file's length.
             ttls.attr = Duration::ZERO;
         }
         if self.handles.has_lost(file) {
-            // So the kernel asks before each read from its pages, and a lost handle gets its error.
+            // Force a `getattr` before each read from the page cache, so that a failed handle gets its error.
             ttls.attr = Duration::ZERO;
         }
         ttls
     }
 
-    /// What the kernel gets for an inode that was just created here.
+    /// The attributes for the reply about an inode that this mount has just created.
     fn made(&self, place: &EntryName, attr: Attr) -> KernelAttr {
         self.moved_names.record(&attr, place.clone(), None);
         let (attr, read_ns) = self.client.known_attr(attr.file).unwrap_or((attr, 0));
         KernelAttr::exact(attr, read_ns)
     }
 
-    /// Answers with what a name leads to.
+    /// Replies with the inode to which a name resolves.
     pub fn reply_entry(self: &Arc<Self>, reply: ReplyEntry, request: &EntryRequest, stat: &KernelAttr) {
         let (began, (attr, ttls)) = (Instant::now(), self.entry(&request.place, stat));
         if ttls.attr.is_zero() && stat.read_ns > 0 {
@@ -120,7 +119,7 @@ impl KernelView {
         self.reply_entry(reply, request, &self.made(&request.place, attr));
     }
 
-    /// The same for a file that was also opened, by a call that began at the time `asked`.
+    /// Replies to `create` with the new file and its handle. The call started at `asked`.
     pub fn reply_created(
         self: &Arc<Self>,
         reply: ReplyCreate,
@@ -139,7 +138,6 @@ impl KernelView {
         self.expire_late(began, Some(&request.place), Some(&stat.attr));
     }
 
-    /// Answers the kernel with attributes.
     pub fn reply_attr(self: &Arc<Self>, reply: ReplyAttr, stat: &KernelAttr) {
         if stat.attr.file == self.root {
             self.root_attr.lock().expect("never poisoned").clone_from(&stat.attr);
@@ -150,12 +148,13 @@ impl KernelView {
         self.expire_late(began, None, Some(&stat.attr));
     }
 
-    /// Answers `getattr`. If the masters do not answer, the mounted directory has its last known attributes.
+    /// Replies to `getattr`. If the masters are unreachable, the mounted directory reports its last known
+    /// attributes.
     pub fn reply_stat(self: &Arc<Self>, reply: ReplyAttr, id: FileId, found: Outcome<KernelAttr>) {
         match found {
             Ok(stat) => self.reply_attr(reply, &stat),
-            // Without a name, the masters keep only regular files. Other inodes keep their last attributes
-            // here.
+            // The masters keep an unlinked inode only if it is a regular file. For other kinds, report the
+            // last known attributes.
             Err(Errno::ESTALE)
                 if let Some(last) = self.inodes.last_attr(id).filter(|_| id.snapshot_and_file().0 == 0) =>
             {
@@ -169,7 +168,7 @@ impl KernelView {
         }
     }
 
-    /// Answers a change of attributes that began at this time, and perhaps truncated the file to `size`.
+    /// Replies to a `setattr` that started at `began`, and may have truncated the file to `size`.
     pub fn reply_changed(
         &self,
         reply: ReplyAttr,
@@ -183,7 +182,7 @@ impl KernelView {
             self.inodes.view(id, |view| view.truncated(boot_time(), began, size));
         }
         match changed {
-            // Older kernels would keep attributes from here although others have changed them since.
+            // Older kernels would cache these attributes even if another client has changed them since.
             Ok(attr) => self.reply_uncached(reply, attr),
             Err(e) => reply.error(e.into()),
         }
@@ -194,7 +193,6 @@ impl KernelView {
         reply.attr(&Duration::ZERO, &self.answer(None, &KernelAttr::inexact(attr)).0);
     }
 
-    /// Answers a lookup.
     pub fn reply_found(
         self: &Arc<Self>,
         reply: ReplyEntry,
@@ -221,20 +219,20 @@ impl KernelView {
         self.expire_late(began, Some(place), None);
     }
 
-    /// The kernel drops a name, since a program has removed it.
+    /// Records that a program has removed a name, which also evicts it from the kernel's cache.
     pub fn on_removed(&self, place: &EntryName) {
         self.inodes.remove_name(place);
         self.client.has_removed(place);
     }
 
-    /// Answers that a name was moved, or that two were exchanged. The kernel does the same in its cache.
+    /// Replies to a successful rename or exchange, which the kernel then applies to its own cache.
     pub async fn reply_renamed(
         &self,
         reply: ReplyEmpty,
         (old, new): (EntryName, EntryName),
         exchanges: bool,
     ) {
-        // No invalidation would arrive for such a name.
+        // Expire a moved name if the masters would send no invalidation for it.
         let must_expire = |from, to: &EntryName| self.client.has_moved(from, to) && !self.pending.holds(to.0);
         let (expires_new, expires_old) = (must_expire(&old, &new), exchanges && must_expire(&new, &old));
         self.inodes.rename(&old, &new, exchanges);
@@ -258,8 +256,8 @@ impl KernelView {
         [(1, self.ino(id), "."), (2, self.ino(parent), "..")].into_iter().skip(offset as usize)
     }
 
-    /// Adds entries to a listing with attributes, as far as they fit. Returns how many did, and those that
-    /// the kernel will cache: pass them to `expire_late` after the answer.
+    /// Adds as many entries as fit to a `readdirplus` reply. Returns their number, and the entries that the
+    /// kernel will cache: pass these to `expire_late` after the reply.
     pub fn add_entries(
         &self,
         reply: &mut ReplyDirectoryPlus,
@@ -288,7 +286,7 @@ impl KernelView {
         (fitted, sent)
     }
 
-    /// Answers with the size and free space for an inode, or with the last that are known of the mounted directory.
+    /// Replies to `statfs`. Without `space`, uses the last known figures of the mounted directory.
     pub fn reply_space(&self, reply: ReplyStatfs, id: FileId, space: Option<(u64, u64)>) {
         let mut last = self.last_space.lock().expect("never poisoned");
         *last = if id == self.root { space.or(*last) } else { last.or(space) };

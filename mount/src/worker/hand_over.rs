@@ -1,4 +1,4 @@
-//! Brings a worker to a point at which it can end without a program noticing.
+//! Quiesces a worker, so that it can exit without programs noticing.
 
 use crate::fuse::admission::{Admission, ClosedGate};
 use crate::operations::Mount;
@@ -8,21 +8,21 @@ use tokio::time::timeout;
 
 /// After this time, a worker refuses to hand the mount over.
 const LIMIT: Duration = Duration::from_secs(30);
-/// How long programs wait for the requests in progress: in the first attempt, and at most. They wait no longer than the latter for
-/// the last changes to be saved.
+/// Initial and maximum time for which new requests are blocked while running ones drain. The maximum also
+/// limits the final flush.
 const PATIENCE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
 
 /// Returns when everything is saved, and no request is in progress except waits for locks.
 ///
 /// # Errors
-/// That was not reached in time. The worker serves as before.
+/// After a timeout. The worker then keeps serving.
 pub async fn come_to_rest<'a>(
     mount: &Arc<Mount>,
     admission: &'a Admission,
 ) -> Result<ClosedGate<'a>, String> {
     let mut obstacle = "the servers do not take what programs have written".to_owned();
     let attempts = async {
-        // Most of the work is done while programs go on.
+        // Flush most data before blocking any request.
         let (_, _) = tokio::join!(mount.view().pause_caching(), save(mount));
         mount.send_seals().await;
         let mut patience = PATIENCE.0;
@@ -55,7 +55,7 @@ async fn attempt<'a>(
     mount.settle_all().then_some(closed).ok_or_else(|| "a file is still being changed".into())
 }
 
-/// In a task of its own, since writes must not be cancelled.
+/// Flushes everything in a separate task, since a timeout must not cancel writes.
 async fn save(mount: &Arc<Mount>) -> Result<(), String> {
     let mount = mount.clone();
     tokio::spawn(async move { mount.save_all().await }).await.map_err(|error| error.to_string())?

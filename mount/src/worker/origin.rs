@@ -1,4 +1,4 @@
-//! How a mount was made. The first worker mounts, and writes that into the journal. Later workers need no path: directories may
+//! The immutable parameters of a mount. The first worker mounts, and writes them into the journal. Later workers need no path: directories may
 //! have been renamed since.
 
 use crate::fuse::settings::Settings;
@@ -17,13 +17,13 @@ use std::time::Duration;
 /// How long a mount waits for masters that have not agreed on their version yet. After that, it does without access
 /// control lists.
 const AGREED_WITHIN: Duration = Duration::from_secs(5);
-/// The words before the texts.
+/// Number of 64-bit words that precede the strings in the encoding.
 const WORDS: usize = 8;
 
 #[derive(Clone, PartialEq, Eq)]
 pub struct Origin {
     pub identity: Identity,
-    /// Stands for the mount in the masters' lists.
+    /// The mount's name in the masters' lists of locks and delegations.
     pub name: String,
     /// What the credential file contained; empty if there is none. The file can be deleted, or hidden by the mount.
     pub credential: String,
@@ -32,7 +32,7 @@ pub struct Origin {
     pub terms: Terms,
 }
 
-/// Answers only the kernel's first request.
+/// A file system that answers only `INIT`, to capture the kernel's offer.
 pub struct Negotiator {
     settings: Settings,
     has_acls: bool,
@@ -63,7 +63,7 @@ pub fn session_config(options: &Options) -> Config {
 }
 
 impl Origin {
-    /// For a mount that is about to be made.
+    /// Collects the parameters for a new mount.
     pub async fn new(client: &Client, identity: Identity, point: &Path) -> io::Result<Origin> {
         // Masters of an earlier build refuse this at once. After a start they may need a moment to agree.
         let agreed =
@@ -87,14 +87,15 @@ impl Origin {
         Ok(session)
     }
 
-    /// How to reach the cluster. The credential file is preferred, since it has renewed certificates. But a read through this
-    /// mount would wait for this worker, and those who can write to the cluster would choose what it finds.
+    /// The client configuration. The current credential file is preferred, since it has renewed certificates,
+    /// unless it lies in a mount: the read could wait for this worker, and anyone with write access to the
+    /// cluster could forge the file.
     pub fn config(&self) -> io::Result<client::Config> {
-        // A file from which no configuration follows is as good as none.
+        // Treat an invalid credential file like a missing one.
         self.config_from(true).or_else(|_| self.saved_config())
     }
 
-    /// The same by what the credential file contained when the mount was made.
+    /// The client configuration from the copy of the credential file that was saved at mount time.
     pub fn saved_config(&self) -> io::Result<client::Config> {
         self.config_from(false)
     }

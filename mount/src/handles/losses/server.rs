@@ -7,10 +7,10 @@ use std::time::Duration;
 /// Flags of a process in `/proc/PID/stat`: `PF_FORKNOEXEC` and `PF_SIGNALED`.
 const IS_FORKED: u64 = 0x40;
 const IS_KILLED: u64 = 0x400;
-/// A read in `/proc` can wait for this mount, so an answer to the kernel waits no longer for it.
+/// Timeout for reading `/proc`, which can itself block on this mount.
 const LOOK_LIMIT: Duration = Duration::from_secs(2);
 
-/// A process that forks others. No other process has the same id and time of start.
+/// The parent process of a forking server, identified by its pid and start time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Server {
     pid: u32,
@@ -20,11 +20,12 @@ pub struct Server {
 /// The state of the process that closes a descriptor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Closer {
-    /// A running process, which gets the result.
+    /// The process is running, and receives the result of `close`.
     Running,
-    /// The kernel, for a process that has ended. Or the mount cannot see the process.
+    /// The process has exited, and the kernel closes its files. Also used if the mount cannot see the
+    /// process.
     Ended,
-    /// The same for a process of this server, which takes that end for a regular one.
+    /// The process has exited, and its parent, this server, takes the exit for a clean one.
     EndedIn(Server),
 }
 
@@ -60,9 +61,10 @@ async fn look<T: Send + 'static>(how: impl FnOnce() -> T + Send + 'static) -> Op
 }
 
 impl Closer {
-    /// The process must still wait for the answer.
+    /// Inspects the caller in `/proc`. Call this before replying, while the process still waits.
     pub async fn of(caller: CallingProcess) -> Closer {
-        // A process gives its memory back before its files. `stat` is not readable while `exec` closes files.
+        // An exiting process frees its memory before it closes its files. `stat` is not readable while `exec`
+        // closes files.
         let find = move || match caller.look("status") {
             Some(status) if status.lines().any(|line| line.starts_with("VmSize:")) => Closer::Running,
             _ => Server::of(caller.0).map_or(Closer::Ended, Closer::EndedIn),

@@ -1,4 +1,5 @@
-//! The locks in the journal. The masters tie no holder to a process, so the next worker continues as the same one.
+//! Saves the locks in the journal, and restores them. A holder id is not tied to a process, so the next
+//! worker keeps using it.
 
 use super::{FileLocks, Held, Lease, LockTable};
 use crate::journal::{Inherited, Journal, Kind, Record, words_of};
@@ -22,8 +23,8 @@ impl Lease {
 }
 
 impl Held {
-    /// Replaces the record. If a crash leaves both, either is right: the kernel sends the request again that made the
-    /// difference.
+    /// Replaces the journal record. If a crash leaves the old and the new record, either is valid: the kernel
+    /// resends the request that made the change.
     pub(super) fn save(&mut self, journal: &Arc<Journal>, of: Lockable, owner: u64) {
         let words_of_range =
             |handle: u64, range: &LockRange| [handle, range.first, range.last, range.exclusive.into()];
@@ -38,8 +39,8 @@ impl Held {
 }
 
 impl LockTable {
-    /// Continues with the locks of the last worker. Only what they need counts as claimed. Returns that for each file, since the
-    /// masters may think that more is.
+    /// Restores the previous worker's locks, and shrinks each claim to the locked ranges. Returns these
+    /// ranges for each file, since the masters may have recorded more.
     pub fn resume(&self, inherited: &mut Inherited) -> Vec<(Lockable, LockRanges)> {
         let mut state = self.state();
         let lockable = |file, flock| Lockable { file: FileId(file), flock: flock != 0 };

@@ -12,15 +12,15 @@ use std::time::{Duration, Instant};
 
 /// A directory that could not be delegated is not requested again for this long.
 const REFUSED_FOR: Duration = Duration::from_secs(10);
-/// With more such directories than this, all are forgotten.
+/// The table of refused directories is cleared at this size.
 const REFUSED_MAX: usize = 4096;
-/// Maximum number of directories that are requested early at the same time ...
+/// Maximum number of delegations that are prefetched in one round.
 const AT_ONCE: usize = 16;
-/// ... and how often after each other.
+/// Maximum number of prefetch rounds.
 const ROUNDS_MAX: usize = 8;
 
 impl WriteBehindSender {
-    /// Prepares for a change in a directory. Returns whether it can be made here.
+    /// Acquires the directory's delegation if possible. Returns whether a change in it can be made locally.
     pub async fn may_change(self: &Arc<Self>, directory: FileId) -> Outcome<bool> {
         self.wait_for_space().await?;
         if self.core().holds(directory, boot_time()) {
@@ -30,8 +30,8 @@ impl WriteBehindSender {
         Ok(self.core().holds(directory, boot_time()))
     }
 
-    /// Requests the delegation of an existing directory, with all its names, and perhaps soon others that will be needed
-    /// next.
+    /// Requests the delegation and listing of an existing directory, and may start to prefetch further
+    /// delegations.
     async fn get_delegation(self: &Arc<Self>, directory: FileId) {
         if self.was_refused(directory, false) {
             return;
@@ -39,10 +39,11 @@ impl WriteBehindSender {
         let others = {
             let _alone = self.requesting.lock().await;
             if self.core().holds(directory, boot_time()) {
-                // It was requested early.
+                // A prefetch has acquired the delegation meanwhile.
                 return;
             }
-            // A change at the masters can take long, and others must not wait for it.
+            // Give up during a direct change at the masters: it can take long, and other programs must not
+            // wait for it.
             let Ok(_turn) = self.turn.try_write() else { return };
             if self.was_refused(directory, false) || !self.core().begin_request(directory, boot_time()) {
                 return;
@@ -55,7 +56,7 @@ impl WriteBehindSender {
         }
     }
 
-    /// Requests directories beside and below one that a program has needed.
+    /// Prefetches the delegations of siblings and subdirectories of a directory that a program has needed.
     async fn request_others(self: Arc<Self>, directory: FileId, Others { mut left, parent }: Others) {
         let Ok(_only) = self.early_task.try_lock() else { return };
         let mut above: Vec<FileId> = std::iter::once(directory).chain(parent).collect();
@@ -79,7 +80,7 @@ impl WriteBehindSender {
         }
     }
 
-    /// Whether the masters have refused the delegation of a directory just before. Refused early requests do not count
+    /// Whether the masters have refused the delegation of a directory just before. Refused prefetches do not count
     /// for a program that needs the directory now.
     fn was_refused(&self, directory: FileId, is_early: bool) -> bool {
         let refused = self.refused.lock().expect("never poisoned");

@@ -1,5 +1,5 @@
-//! Keeps in the journal whether the masters lack changes of write-behind. If a worker crashes then, they are lost, and the next
-//! one takes no more: programs would go on as if they were there.
+//! Records in the journal whether write-behind has unsent changes. A crash of the worker loses them, and the
+//! next worker then refuses further changes: programs would assume that the lost ones had been applied.
 
 use crate::journal::{Inherited, Journal, Kind, Record};
 use crate::pending::sender::WriteBehindSender;
@@ -15,7 +15,7 @@ pub struct Core {
     record: Option<Record>,
 }
 
-/// Access to the tables and the queue. The journal follows when it ends.
+/// Locks the write-behind state. Dropping the guard updates the dirty mark in the journal.
 pub struct CoreGuard<'a> {
     core: MutexGuard<'a, Core>,
     is_lost: &'a AtomicBool,
@@ -65,7 +65,7 @@ impl WriteBehindSender {
     /// Ends the delegations when all changes of programs are sent or lost.
     pub async fn hand_over(&self) {
         if self.check().is_ok() {
-            // What follows only returns reserved files.
+            // Remove the dirty mark: `end` only returns reserved files, which a crash may lose.
             self.core().core.record = None;
             let _ = self.end().await;
         }

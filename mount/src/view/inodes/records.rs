@@ -1,4 +1,4 @@
-//! The inodes and names that the kernel knows, in the journal.
+//! Saves the kernel's cached inodes and names in the journal, and restores them.
 
 use super::{Class, Inode, KernelInodes};
 use crate::journal::{Inherited, Journal, Kind, Record};
@@ -14,10 +14,10 @@ use std::sync::atomic::Ordering;
 const CLASS: u64 = 3;
 const HAS_VIEW: u64 = 4;
 const HAS_PAGES: u64 = 8;
-/// In place of a mode: there are no set-id bits to remove.
+/// Stored instead of a mode if there are no set-id bits to clear.
 const NO_MODE: u64 = u64::MAX;
 
-/// A record has the place of an inode's type in this list.
+/// A journal record stores an inode's type as an index into this list.
 const TYPES: [FileType; 6] = [
     FileType::Directory,
     FileType::Symlink,
@@ -88,7 +88,7 @@ impl Inode {
     pub(super) fn save(&self) {
         let mut flags = self.class.map_or(0, |class| class as u64);
         if let Some(view) = &self.view {
-            // The length comes first, since the flag makes it count.
+            // Store the length first: after a crash, `HAS_VIEW` marks it as valid.
             self.record.set(3, view.visible_length());
             flags |= if view.has_pages() { HAS_VIEW | HAS_PAGES } else { HAS_VIEW };
         }
@@ -100,7 +100,8 @@ impl Inode {
 }
 
 impl KernelInodes {
-    /// Continues with what the last worker has told the kernel, and with its handles. Each has whether it can write.
+    /// Restores the previous worker's inodes and names. `handles` yields the file of each open handle, and
+    /// whether the handle is writable.
     pub fn resume(&self, inherited: &mut Inherited, handles: impl Iterator<Item = (FileId, bool)>) {
         let (mut table, now, mut unanswered) = (self.table(), boot_time(), vec![]);
         for (record, [id, answers, flags, length, mode, acls], _) in inherited.take(Kind::Inode) {
@@ -133,7 +134,8 @@ impl KernelInodes {
             table.inodes.iter().filter(|(_, inode)| is_unnamed(inode)).map(|(id, _)| *id).collect();
         drop(table);
         for (id, is_writer) in handles {
-            // Without a view, the kernel has not got the handle yet, and it will be closed.
+            // The length 0 is used only if the file has no view. Then the kernel never got this handle, which
+            // will be closed.
             self.add_handle(id, 0);
             if is_writer {
                 self.view(id, FileView::add_writer);
