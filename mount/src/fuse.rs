@@ -17,6 +17,7 @@ use crate::locks::table::LockRequest;
 use crate::operations::Mount;
 use crate::operations::names::NewInode;
 use crate::operations::writes::WriteRequest;
+use crate::operations::xattrs::XattrCaller;
 use crate::view::KernelView;
 use crate::view::replies::EntryRequest;
 use admission::{Admission, Repeat};
@@ -129,15 +130,10 @@ impl Dispatcher {
 
     /// Admits a request and starts its timer. Returns `None` if it was refused with `EIO`.
     fn call<R: Reply>(&self, req: &Request, op: Op, reply: R) -> Option<(Call<'_>, R)> {
-        self.call_as(req, (op, repeat_of(op)), reply)
+        self.call_as(req, op, repeat_of(op), reply)
     }
 
-    fn call_as<R: Reply>(
-        &self,
-        req: &Request,
-        (op, repeat): (Op, Repeat),
-        reply: R,
-    ) -> Option<(Call<'_>, R)> {
+    fn call_as<R: Reply>(&self, req: &Request, op: Op, repeat: Repeat, reply: R) -> Option<(Call<'_>, R)> {
         if Handle::try_current().is_err() {
             // Enter the runtime for the rest of this FUSE thread's life, since a reply may spawn tasks.
             std::mem::forget(self.runtime.enter());
@@ -146,7 +142,7 @@ impl Dispatcher {
             self.view.repeated_getattr().next(req.pid(), None);
         }
         let (id, is_resent) = request_id(req);
-        let admitted = self.admission.admit((id, is_resent), repeat, Timing::begin(&self.requests, op));
+        let admitted = self.admission.admit(id, is_resent, repeat, Timing::begin(&self.requests, op));
         if is_resent && matches!(op, Op::Open | Op::Create) {
             (0..=libc::O_ACCMODE).for_each(|mode| self.mount.close_unanswered(new_handle(id, mode)));
         }
@@ -364,11 +360,12 @@ impl Filesystem for Dispatcher {
     ) {
         let Some((call, reply)) = self.call(req, Op::Rename, reply) else { return };
         let user = user(req);
-        let places = (self.place(parent, name), self.place(newparent, newname));
-        let ((old, new), exchanges) = (places.clone(), flags.contains(RenameFlags::RENAME_EXCHANGE));
-        let renamed = call.run(async move |mount| mount.rename(old, new, flags, user).await);
+        let (old, new) = (self.place(parent, name), self.place(newparent, newname));
+        let (from, to) = (old.clone(), new.clone());
+        let exchanges = flags.contains(RenameFlags::RENAME_EXCHANGE);
+        let renamed = call.run(async move |mount| mount.rename(from, to, flags, user).await);
         call.spawn(async move |mount| match renamed.await {
-            Ok(()) => mount.view().reply_renamed(reply, places, exchanges).await,
+            Ok(()) => mount.view().reply_renamed(reply, old, new, exchanges).await,
             Err(e) => reply.error(e.into()),
         });
     }
@@ -407,13 +404,14 @@ impl Filesystem for Dispatcher {
     ) {
         let Some((call, reply)) = self.call(req, Op::Create, reply) else { return };
         let place = self.place(parent, name);
-        let rights = (self.view.new_mode(place.0, mode, umask), Owner { uid: maker.uid, gid: maker.gid });
+        let mode = self.view.new_mode(place.0, mode, umask);
+        let owner = Owner { uid: maker.uid, gid: maker.gid };
         let (request, began) = (EntryRequest::new(place.clone(), call.caller), boot_time());
         let (handle, exclusive) = (new_handle(request_id(req).0, flags), flags & libc::O_EXCL != 0);
-        let opened = (handle, self.settings.page_flags(flags, true));
-        let made = self.mount.clone().create(place, rights, handle, exclusive, call.caller);
+        let open_flags = self.settings.page_flags(flags, true);
+        let made = self.mount.clone().create(place, mode, owner, handle, exclusive, call.caller);
         call.answer(reply, made, move |reply, view, attr| {
-            view.reply_created(reply, &request, attr, began, opened)
+            view.reply_created(reply, &request, attr, began, handle, open_flags)
         });
     }
 
@@ -454,7 +452,7 @@ impl Filesystem for Dispatcher {
         reply: ReplyWrite,
     ) {
         let repeat = if flags.0 & libc::O_APPEND == 0 { Repeat::Safe } else { Repeat::Never };
-        let Some((call, reply)) = self.call_as(req, (Op::Write, repeat), reply) else { return };
+        let Some((call, reply)) = self.call_as(req, Op::Write, repeat, reply) else { return };
         let id = self.view.id(ino);
         if let Err(e) = self.check_handle(ino, fh) {
             return reply.error(e);
@@ -685,10 +683,8 @@ impl Filesystem for Dispatcher {
             libc::XATTR_REPLACE => Some(true),
             _ => None,
         };
-        let (has_right, caller) = (keeps_set_ids(req), (req.pid(), req.gid()));
-        call.run_empty(reply, async move |mount| {
-            mount.set_xattr(id, (&name, &value), exists, has_right, caller).await
-        });
+        let caller = XattrCaller { thread: req.pid(), gid: req.gid(), has_right: keeps_set_ids(req) };
+        call.run_empty(reply, async move |mount| mount.set_xattr(id, &name, &value, exists, caller).await);
     }
 
     fn getxattr(&self, req: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
@@ -773,8 +769,9 @@ impl Filesystem for Dispatcher {
         if let Err(e) = self.check_handle(ino_in, fh_in).and(self.check_handle(ino_out, fh_out)) {
             return reply.error(e);
         }
-        let (from, to) = ((self.view.id(ino_in), offset_in), (self.view.id(ino_out), offset_out));
-        let copied = self.mount.clone().copy(from, to, len, keeps_set_ids(req), call.caller);
+        let (from, to) = (self.view.id(ino_in), self.view.id(ino_out));
+        let range = offset_in..offset_in.saturating_add(len);
+        let copied = self.mount.clone().copy(from, range, to, offset_out, keeps_set_ids(req), call.caller);
         call.answer(reply, copied, |reply, _, len| reply.written(len as u32));
     }
 

@@ -242,7 +242,8 @@ impl Handles {
     pub fn open(
         &self,
         client: &Client,
-        (seen, handle): (&ExactStat, FileHandle),
+        seen: &ExactStat,
+        handle: FileHandle,
         is_new: bool,
         early: Option<FirstRead>,
     ) -> Option<Arc<OpenFile>> {

@@ -29,7 +29,8 @@ use std::time::{Duration, Instant};
 use vacancy::{Due, Vacancy};
 
 /// Interval at which the keeper polls its workers. No event reports a stuck worker.
-const LOOK_EVERY: (Duration, Duration) = (Duration::from_millis(200), Duration::from_millis(1));
+const POLL_IDLE: Duration = Duration::from_millis(200);
+const POLL_WHILE_ENDING: Duration = Duration::from_millis(1);
 /// Interval between attempts to acquire the mount from another keeper, whose hand-over can take long.
 const ACQUIRE_EVERY: Duration = Duration::from_millis(20);
 /// A restart fails if the new worker is not ready within this time.
@@ -125,7 +126,8 @@ pub fn keep_in_custody(
     custody: &mut dyn Custody,
 ) -> io::Result<Departure> {
     let program = File::open(&plan.program)?;
-    Keeper::keep(plan, program, connection, custody, channel())
+    let (events, received) = channel();
+    Keeper::keep(plan, program, connection, custody, events, received)
 }
 
 impl<'a> Keeper<'a> {
@@ -134,7 +136,8 @@ impl<'a> Keeper<'a> {
         program: File,
         connection: Option<Connection>,
         custody: &'a mut dyn Custody,
-        (events, received): (Sender<Event>, Receiver<Event>),
+        events: Sender<Event>,
+        received: Receiver<Event>,
     ) -> io::Result<Departure> {
         let (tenure, journal, device) = match connection {
             Some(Connection { journal, device }) => (Tenure::Awaited, journal, Some(device)),
@@ -200,10 +203,10 @@ impl<'a> Keeper<'a> {
     fn pause(&mut self) -> Duration {
         let is_ending = self.workers().any(|worker| worker.is_ending());
         match self.tenure {
-            Tenure::Inherited(_) => LOOK_EVERY.1,
-            _ if is_ending => LOOK_EVERY.1,
+            Tenure::Inherited(_) => POLL_WHILE_ENDING,
+            _ if is_ending => POLL_WHILE_ENDING,
             Tenure::Awaited if self.next.as_ref().is_some_and(|next| next.is_ready) => ACQUIRE_EVERY,
-            _ => LOOK_EVERY.0,
+            _ => POLL_IDLE,
         }
     }
 

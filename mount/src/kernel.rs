@@ -19,6 +19,7 @@ use std::sync::LazyLock;
 
 /// A name in a directory.
 pub(crate) type EntryName = (common::FileId, Vec<u8>);
+pub(crate) type EntryNameRef<'a> = (common::FileId, &'a [u8]);
 
 /// Maximum length of a mount's name in characters: with up to 4 bytes each, it fits into the 255 bytes that
 /// the masters accept.

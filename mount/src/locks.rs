@@ -18,7 +18,8 @@ use table::{LockRequest, LockTable, Step, both};
 use tokio::sync::Semaphore;
 
 /// Initial and maximum backoff after a refused lease renewal.
-const REFUSED: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(2));
+const RENEW_BACKOFF_MIN: Duration = Duration::from_millis(250);
+const RENEW_BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// Maximum of simultaneous requests that wait for locks of other mounts.
 const WAITS_MAX: usize = 64;
 /// A claim that no program has used for this long is returned.
@@ -194,13 +195,13 @@ impl Locks {
 
     /// Keeps renewing the lease, and gives recalled and unused claims back to the masters.
     async fn renew(self: Arc<Self>, holder: ClientId) {
-        let mut pause = REFUSED.0;
+        let mut pause = RENEW_BACKOFF_MIN;
         while let Some(left) = self.table.time_left(holder) {
             let (asked, until) = (boot_time(), Instant::now() + left);
             let renewed = tokio::time::timeout_at(until.into(), self.client.recalls(holder, until)).await;
             match renewed {
                 Ok(Ok(recalls)) => {
-                    pause = REFUSED.0;
+                    pause = RENEW_BACKOFF_MIN;
                     self.table.renew(holder, asked);
                     for of in recalls {
                         self.clone().return_claim(of, true);
@@ -212,11 +213,11 @@ impl Locks {
                 Ok(Err(e)) if e.code() == Some(Code::ClientEnded) => self.table.lose(holder),
                 // If renewals keep failing, the lease expires, which ends this loop.
                 Ok(Err(error)) => {
-                    if pause == REFUSED.0 {
+                    if pause == RENEW_BACKOFF_MIN {
                         tracing::warn!(%error, "locks cannot be renewed: trying again");
                     }
                     tokio::time::sleep(pause.min(left)).await;
-                    pause = (pause * 2).min(REFUSED.1);
+                    pause = (pause * 2).min(RENEW_BACKOFF_MAX);
                 }
                 Err(_) => {}
             }

@@ -19,7 +19,7 @@ mod saving;
 mod space;
 mod succession;
 pub(crate) mod writes;
-mod xattrs;
+pub(crate) mod xattrs;
 
 use crate::directories::Directories;
 use crate::handles::Handles;
@@ -60,7 +60,8 @@ impl Mount {
     pub async fn start(
         client: Client,
         journal: &Arc<Journal>,
-        (root, has_acls): (Attr, bool),
+        root: Attr,
+        has_acls: bool,
         options: &Options,
         name: String,
     ) -> io::Result<Mount> {
@@ -133,6 +134,7 @@ impl Mount {
 }
 
 /// The path of a name, for the masters.
-fn path_of((directory, name): &EntryName) -> Outcome<Vec<u8>> {
+fn path_of(place: &EntryName) -> Outcome<Vec<u8>> {
+    let (directory, name) = place;
     if name.len() > NAME_BYTES_MAX { Err(Errno::ENAMETOOLONG) } else { Ok(entry_path(*directory, name)) }
 }

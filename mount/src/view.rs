@@ -36,7 +36,7 @@ pub struct KernelView {
     /// The last known attributes of the mounted directory.
     root_attr: Mutex<Attr>,
     /// The last known `statfs` figures of the mounted directory.
-    last_space: Mutex<Option<(u64, u64)>>,
+    last_space: Mutex<Option<replies::Space>>,
     inodes: KernelInodes,
     /// Whether the masters support access control lists. Earlier builds do not.
     has_acls: bool,

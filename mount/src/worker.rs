@@ -141,13 +141,8 @@ impl Worker {
             // By now the client has found its credential file.
             None => Origin::new(&client, Identity::new(&client, root.file, &options.root), point).await?,
         };
-        let mount = Mount::start(
-            client.clone(),
-            &self.journal,
-            (root, origin.has_acls),
-            options,
-            origin.name.clone(),
-        );
+        let mount =
+            Mount::start(client.clone(), &self.journal, root, origin.has_acls, options, origin.name.clone());
         let (mount, admission) = (Arc::new(mount.await?), Admission::new(self.journal.clone()));
         let dispatcher = Dispatcher::new(mount.clone(), admission.clone(), origin.identity.clone(), options)?;
         let (session, new_mount) = match &self.device {

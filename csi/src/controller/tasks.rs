@@ -10,7 +10,8 @@ use tokio::sync::Semaphore;
 use tokio::task::{AbortHandle, Id, JoinError, JoinSet};
 
 /// Initial and maximum backoff after a failure. The backoff doubles each time.
-const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// The longest pause after a copy has failed.
 const COPY_PAUSE_MAX: Duration = Duration::from_secs(1800);
 /// An unchanged error is reported again after this time, since Kubernetes keeps events for an hour only.
@@ -71,7 +72,7 @@ impl Tasks {
         loop {
             let waiting = self.failures.iter().filter(|(subject, _)| !self.running.contains_key(*subject));
             let retry =
-                waiting.map(|(_, failure)| failure.retry).fold(Instant::now() + PAUSE.1, Instant::min);
+                waiting.map(|(_, failure)| failure.retry).fold(Instant::now() + BACKOFF_MAX, Instant::min);
             tokio::select! {
                 Some(ended) = self.set.join_next_with_id() => if self.on_end(ended) { return },
                 () = tokio::time::sleep_until(retry.into()) => return,
@@ -130,7 +131,7 @@ impl Tasks {
             let alike = self.running.values().filter(|running| running.copies_for == copies_for);
             if is_copy && alike.count() >= NAMESPACE_COPIES_MAX {
                 // Postpone the retry, which would otherwise stay due and trigger rounds in a busy loop.
-                self.failures.entry(subject).and_modify(|last| last.retry = Instant::now() + PAUSE.1);
+                self.failures.entry(subject).and_modify(|last| last.retry = Instant::now() + BACKOFF_MAX);
                 continue;
             }
             let (is_creation, has_sequel) =
@@ -202,11 +203,11 @@ async fn carry_out(
             context.kubernetes.warn(&object, reason, &why).await;
         }
     }
-    let longest = if task.copies_for().is_some() { COPY_PAUSE_MAX } else { PAUSE.1 };
+    let longest = if task.copies_for().is_some() { COPY_PAUSE_MAX } else { BACKOFF_MAX };
     let pause = match task {
         // Only a change of objects can help, and that starts a round.
-        Task::Refuse { .. } if !why.is_empty() => PAUSE.1,
-        _ => last.map_or(PAUSE.0, |last| (2 * last.pause).min(longest)),
+        Task::Refuse { .. } if !why.is_empty() => BACKOFF_MAX,
+        _ => last.map_or(BACKOFF_MIN, |last| (2 * last.pause).min(longest)),
     };
     let (kind, told) = (std::mem::discriminant(&task), *told.get_or_insert_with(Instant::now));
     Some(Failure { kind, why, told, pause, retry: Instant::now() + pause })

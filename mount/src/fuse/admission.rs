@@ -34,7 +34,8 @@ pub struct Admission {
     refuses_resent: AtomicBool,
     in_progress: AtomicUsize,
     is_closed: AtomicBool,
-    opened: (Mutex<()>, Condvar),
+    gate_lock: Mutex<()>,
+    gate_opened: Condvar,
 }
 
 /// Counts a request as in progress.
@@ -58,9 +59,9 @@ pub struct ClosedGate<'a>(&'a Admission);
 
 impl Drop for ClosedGate<'_> {
     fn drop(&mut self) {
-        let _waiting = self.0.opened.0.lock().expect("never poisoned");
+        let _waiting = self.0.gate_lock.lock().expect("never poisoned");
         self.0.is_closed.store(false, SeqCst);
-        self.0.opened.1.notify_all();
+        self.0.gate_opened.notify_all();
     }
 }
 
@@ -72,7 +73,8 @@ impl Admission {
             refuses_resent: AtomicBool::new(false),
             in_progress: AtomicUsize::new(0),
             is_closed: AtomicBool::new(false),
-            opened: Default::default(),
+            gate_lock: Mutex::default(),
+            gate_opened: Condvar::new(),
         })
     }
 
@@ -85,7 +87,8 @@ impl Admission {
     /// Blocks while the gate is closed. Returns `Err` if the request must be answered with `EIO`.
     pub fn admit(
         self: &Arc<Self>,
-        (request, is_resent): (u64, bool),
+        request: u64,
+        is_resent: bool,
         repeat: Repeat,
         timing: Timing,
     ) -> Result<Ticket, Ticket> {
@@ -110,8 +113,8 @@ impl Admission {
                 return in_progress;
             }
             drop(in_progress);
-            let waiting = self.opened.0.lock().expect("never poisoned");
-            drop(self.opened.1.wait_while(waiting, |()| self.is_closed.load(SeqCst)));
+            let waiting = self.gate_lock.lock().expect("never poisoned");
+            drop(self.gate_opened.wait_while(waiting, |()| self.is_closed.load(SeqCst)));
         }
     }
 
@@ -135,8 +138,8 @@ mod tests {
     use super::*;
     use crate::fuse::metrics::Op;
 
-    fn admit(admission: &Arc<Admission>, request: (u64, bool), repeat: Repeat) -> Result<Ticket, Ticket> {
-        admission.admit(request, repeat, Timing::begin(&None, Op::Mkdir))
+    fn admit(admission: &Arc<Admission>, id: u64, is_resent: bool, repeat: Repeat) -> Result<Ticket, Ticket> {
+        admission.admit(id, is_resent, repeat, Timing::begin(&None, Op::Mkdir))
     }
 
     fn next(admission: &Admission, refuses_resent: bool) -> Arc<Admission> {
@@ -149,20 +152,18 @@ mod tests {
     #[test]
     fn a_begun_change_is_refused_by_each_later_worker_until_it_is_answered() {
         let first = Admission::new(Journal::empty());
-        let _begun = [admit(&first, (2, false), Repeat::Never), admit(&first, (4, false), Repeat::Safe)];
+        let _begun = [admit(&first, 2, false, Repeat::Never), admit(&first, 4, false, Repeat::Safe)];
         let second = next(&first, false);
-        let _unanswered = admit(&second, (2, true), Repeat::Never).err().expect("it was begun");
+        let _unanswered = admit(&second, 2, true, Repeat::Never).err().expect("it was begun");
         assert!(
-            admit(&second, (4, true), Repeat::Safe).is_ok()
-                && admit(&second, (6, true), Repeat::Never).is_ok()
+            admit(&second, 4, true, Repeat::Safe).is_ok() && admit(&second, 6, true, Repeat::Never).is_ok()
         );
-        assert!(admit(&next(&second, false), (2, true), Repeat::Never).is_err());
+        assert!(admit(&next(&second, false), 2, true, Repeat::Never).is_err());
 
         let wary = next(&second, true);
-        assert!(admit(&wary, (4, true), Repeat::Safe).is_err());
+        assert!(admit(&wary, 4, true, Repeat::Safe).is_err());
         assert!(
-            admit(&wary, (8, true), Repeat::Always).is_ok()
-                && admit(&wary, (10, false), Repeat::Safe).is_ok()
+            admit(&wary, 8, true, Repeat::Always).is_ok() && admit(&wary, 10, false, Repeat::Safe).is_ok()
         );
     }
 
@@ -170,14 +171,14 @@ mod tests {
     async fn the_gate_closes_only_when_awaited_requests_are_answered() {
         let admission = Admission::new(Journal::empty());
         let (_waits, read) =
-            (admit(&admission, (2, false), Repeat::Unawaited), admit(&admission, (4, false), Repeat::Safe));
+            (admit(&admission, 2, false, Repeat::Unawaited), admit(&admission, 4, false, Repeat::Safe));
         assert!(admission.close(Duration::ZERO).await.is_none());
-        assert!(admit(&admission, (6, false), Repeat::Safe).is_ok(), "it is open again");
+        assert!(admit(&admission, 6, false, Repeat::Safe).is_ok(), "it is open again");
         drop(read);
         let closed = admission.close(Duration::ZERO).await.unwrap();
         std::thread::scope(|scope| {
             let stopped = scope.spawn(|| {
-                (admit(&admission, (8, false), Repeat::Safe).is_ok(), admission.is_closed.load(SeqCst))
+                (admit(&admission, 8, false, Repeat::Safe).is_ok(), admission.is_closed.load(SeqCst))
             });
             drop(closed);
             assert_eq!(stopped.join().unwrap(), (true, false));

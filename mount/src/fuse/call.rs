@@ -86,8 +86,8 @@ impl Call<'_> {
     /// Creates an inode, and answers.
     pub fn make(self, reply: ReplyEntry, place: EntryName, new: NewInode, mode: u32, owner: fuser::Owner) {
         let request = EntryRequest::new(place.clone(), self.caller);
-        let rights = (mode, Owner { uid: owner.uid, gid: owner.gid });
-        let made = self.run(async move |mount| mount.make(&place, new, rights).await);
+        let owner = Owner { uid: owner.uid, gid: owner.gid };
+        let made = self.run(async move |mount| mount.make(&place, new, mode, owner).await);
         self.answer(reply, made, move |reply, view, attr| view.reply_made(reply, &request, attr));
     }
 }

@@ -45,7 +45,8 @@ impl SmallFiles {
     pub fn on_open(
         &self,
         client: &Client,
-        (directory, attr): (FileId, &Attr),
+        directory: FileId,
+        attr: &Attr,
         is_wanted: impl Fn(FileId) -> bool,
     ) -> Option<FirstRead> {
         let is_current = |read: &Read| read.version == version(attr) || Mutant::ReadAheadUnchecked.on();

@@ -41,7 +41,7 @@ pub fn keep(plan: Plan, mounted: impl FnOnce(Mounted)) -> io::Result<()> {
     let point = plan.point.clone();
     let mut alone =
         Alone { point, events: events.clone(), mounted: None, sentinel: None, tell: Some(mounted) };
-    Keeper::keep(plan, File::open("/proc/self/exe")?, None, &mut alone, (events, received)).map(drop)
+    Keeper::keep(plan, File::open("/proc/self/exe")?, None, &mut alone, events, received).map(drop)
 }
 
 struct Alone<F> {

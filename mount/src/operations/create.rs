@@ -58,7 +58,8 @@ impl Mount {
     pub async fn create(
         self: Arc<Self>,
         place: EntryName,
-        rights: (u32, Owner),
+        mode: u32,
+        owner: Owner,
         handle: FileHandle,
         exclusive: bool,
         caller: CallingProcess,
@@ -66,7 +67,7 @@ impl Mount {
         let (mount, unused, name) = (self.clone(), self.clone(), place.clone());
         let delayed = async move {
             let with_chunk = mount.handles.expects_bytes();
-            let seen = match mount.pending.try_create_delayed(&name, rights, with_chunk).await {
+            let seen = match mount.pending.try_create_delayed(&name, mode, owner, with_chunk).await {
                 // Another client has created the file since the kernel's lookup.
                 Err(Errno::EEXIST) if !exclusive => None,
                 made => made?,
@@ -88,7 +89,7 @@ impl Mount {
             return Ok(attr);
         }
         let (mount, name) = (self.clone(), place.clone());
-        let made = async move { mount.make_file(&name, rights, exclusive, caller.0).await };
+        let made = async move { mount.make_file(&name, mode, owner, exclusive, caller.0).await };
         let seen = caller.finish(made, drop).await?;
         if self.cache != Cache::Strict {
             self.pending.new_files().on_created(seen.attr.clone(), place, caller.0);
@@ -101,7 +102,8 @@ impl Mount {
     async fn make_file(
         &self,
         place: &EntryName,
-        (mode, owner): (u32, Owner),
+        mode: u32,
+        owner: Owner,
         exclusive: bool,
         thread: u32,
     ) -> Outcome<ExactStat> {

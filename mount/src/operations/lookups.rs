@@ -96,7 +96,7 @@ impl Mount {
     pub async fn lookup(&self, EntryRequest { place, thread, asked }: EntryRequest) -> Outcome<KernelAttr> {
         let found = self.look_up_name(&place, thread).await;
         match &found {
-            Ok(stat) => self.view.reached(place, &stat.attr, (thread, asked)).await?,
+            Ok(stat) => self.view.reached(place, &stat.attr, thread, asked).await?,
             Err(_) => self.view.moved_names().found_nothing(thread),
         }
         found

@@ -22,7 +22,7 @@ pub enum NewInode {
 }
 
 impl Mount {
-    pub async fn make(&self, place: &EntryName, new: NewInode, (mode, owner): (u32, Owner)) -> Outcome<Attr> {
+    pub async fn make(&self, place: &EntryName, new: NewInode, mode: u32, owner: Owner) -> Outcome<Attr> {
         let path = path_of(place)?;
         let node = match &new {
             NewInode::Empty => Some(NewNode::File),
@@ -33,7 +33,7 @@ impl Mount {
             NewInode::Symlink(_) | NewInode::Special(..) => None,
         };
         if let Some(node) = node
-            && let Some(made) = self.pending.try_make_delayed(place, node, (mode, owner)).await?
+            && let Some(made) = self.pending.try_make_delayed(place, node, mode, owner).await?
         {
             return Ok(made);
         }

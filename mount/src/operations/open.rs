@@ -47,7 +47,7 @@ impl Mount {
                 self.pending.contents().filter(|_| !is_writer(handle) && !self.handles.is_used(id));
             let first =
                 contents.and_then(|contents| contents.get(id, seen.attr.length)).map(FirstRead::Known);
-            self.open_seen((&seen, asked), handle, open, first).await;
+            self.open_seen(&seen, asked, handle, open, first).await;
             return Ok(());
         }
         let (open, began) = (self.handles.get(id), boot_time());
@@ -79,7 +79,7 @@ impl Mount {
             return Err(Errno::EINVAL);
         }
         let (seen, asked) = self.settled_stat(began, seen).await?;
-        self.open_seen((&seen, asked), handle, open, first.filter(|_| asked == began)).await;
+        self.open_seen(&seen, asked, handle, open, first.filter(|_| asked == began)).await;
         Ok(())
     }
 
@@ -97,15 +97,15 @@ impl Mount {
     /// The data of a small file that a program opens, if it was read ahead. Also reads those that will probably follow.
     fn read_ahead(&self, attr: &Attr) -> Option<FirstRead> {
         let (directory, _) = self.view.moved_names().last(attr.file)?;
-        self.handles.small_files().on_open(&self.client, (directory, attr), |file| self.is_unread(file))
+        self.handles.small_files().on_open(&self.client, directory, attr, |file| self.is_unread(file))
     }
 
     /// Opens a file that was just created.
     pub(super) async fn open_new(&self, seen: &ExactStat, handle: FileHandle) {
-        let open = self.handles.open(&self.client, (seen, handle), true, None);
+        let open = self.handles.open(&self.client, seen, handle, true, None);
         self.seal_after_close(seen.attr.file);
         // Treat the attributes as old, since other clients may have written since the creation.
-        self.add_handle((seen, Time(0)), handle, open).await;
+        self.add_handle(seen, Time(0), handle, open).await;
     }
 
     /// Schedules the seal of a file that a program has created or emptied, since such a file is usually
@@ -119,21 +119,23 @@ impl Mount {
     /// from before the lookup, if it was already open.
     async fn open_seen(
         &self,
-        (seen, asked): (&ExactStat, Time),
+        seen: &ExactStat,
+        asked: Time,
         handle: FileHandle,
         before: Option<Arc<OpenFile>>,
         early: Option<FirstRead>,
     ) {
-        let open = self.handles.open(&self.client, (seen, handle), false, early);
+        let open = self.handles.open(&self.client, seen, handle, false, early);
         let other = open.filter(|open| !before.is_some_and(|before| Arc::ptr_eq(&before, open)));
-        self.add_handle((seen, asked), handle, other).await;
+        self.add_handle(seen, asked, handle, other).await;
     }
 
     /// Registers a handle in the kernel view. `other` is set if another thread has opened the file since the
     /// lookup, perhaps with older attributes.
     async fn add_handle(
         &self,
-        (seen, asked): (&ExactStat, Time),
+        seen: &ExactStat,
+        asked: Time,
         handle: FileHandle,
         other: Option<Arc<OpenFile>>,
     ) {

@@ -2,12 +2,13 @@
 
 use crate::kernel::Outcome;
 use crate::operations::Mount;
+use crate::view::replies::Space;
 use common::wire::path::inode_path;
 use common::{Code, FileId};
 
 impl Mount {
     /// The size and the free space for an inode, in bytes. `root` is the mounted directory.
-    pub async fn space(&self, id: FileId, root: FileId) -> Outcome<(u64, u64)> {
+    pub async fn space(&self, id: FileId, root: FileId) -> Outcome<Space> {
         // Query the parent directory: a request about a file would recall the directory's delegation.
         let asked = self.pending.known_above(self.view.inodes().directory_of_file(id).unwrap_or(id));
         match self.space_of(asked).await {
@@ -19,9 +20,9 @@ impl Mount {
         }
     }
 
-    async fn space_of(&self, id: FileId) -> client::Result<(u64, u64)> {
+    async fn space_of(&self, id: FileId) -> client::Result<Space> {
         if let Some(space) = self.client.space(&inode_path(id)).await? {
-            return Ok((space.total, space.free));
+            return Ok(Space { total: space.total, free: space.free });
         }
         let stores = self.client.stores().await?;
         let policy = self.client.policy(&inode_path(id)).await?;
@@ -29,6 +30,6 @@ impl Mount {
         let live = || stores.iter().filter(|s| s.up);
         let capacity: u64 = live().map(|s| s.capacity).sum();
         let used: u64 = live().map(|s| s.used).sum();
-        Ok((capacity / replicas, capacity.saturating_sub(used) / replicas))
+        Ok(Space { total: capacity / replicas, free: capacity.saturating_sub(used) / replicas })
     }
 }

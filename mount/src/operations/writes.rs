@@ -201,16 +201,17 @@ impl Mount {
         Ok(done)
     }
 
-    /// Copies up to `len` bytes between open files by reference, as far as possible. Returns their number.
+    /// Copies a range between open files by reference, as far as possible. Returns the bytes copied.
     pub async fn copy(
         self: Arc<Self>,
-        (from, start): (FileId, u64),
-        (to, at): (FileId, u64),
-        len: u64,
+        from: FileId,
+        range: Range<u64>,
+        to: FileId,
+        at: u64,
         has_right: bool,
         caller: CallingProcess,
     ) -> Outcome<u64> {
-        let range = start..start.saturating_add(len.min(CLONE_BYTES_MAX));
+        let range = range.start..range.end.min(range.start.saturating_add(CLONE_BYTES_MAX));
         let writing =
             self.view.begin_write(to, at.saturating_add(range.end - range.start), WritePath::Direct);
         let cloned = async move {

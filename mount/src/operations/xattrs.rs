@@ -8,6 +8,13 @@ use common::acl::Acl;
 use common::wire::client_master::ACL_XATTRS;
 use common::wire::path::inode_path;
 
+/// The thread that sets an extended attribute, and its group.
+pub struct XattrCaller {
+    pub thread: u32,
+    pub gid: Option<u32>,
+    pub has_right: bool,
+}
+
 impl Mount {
     pub async fn xattrs(&self, id: FileId) -> Outcome<Vec<(Vec<u8>, Vec<u8>)>> {
         if self.client.lacks_xattrs(id) {
@@ -19,16 +26,16 @@ impl Mount {
         self.client.xattrs(inode_path(id)).await.map_err(Errno::from)
     }
 
-    /// Sets an extended attribute for a thread of a program with this group. `exists` is as for
-    /// `change_xattr`. With `has_right`, the inode keeps its set-group-ID bit.
+    /// Sets an extended attribute. `exists` is as for `change_xattr`.
     pub async fn set_xattr(
         &self,
         id: FileId,
-        (name, value): (&[u8], &[u8]),
+        name: &[u8],
+        value: &[u8],
         exists: Option<bool>,
-        has_right: bool,
-        (thread, gid): (u32, Option<u32>),
+        caller: XattrCaller,
     ) -> Outcome<()> {
+        let XattrCaller { thread, gid, has_right } = caller;
         if name == ACL_XATTRS[0] && !has_right {
             self.clear_foreign_set_gid(id, thread, gid).await?;
         }

@@ -4,7 +4,7 @@
 
 use crate::handles::is_writer;
 use crate::kernel::attr::{Ttls, duration, nanos, written_at};
-use crate::kernel::{EntryName, Outcome};
+use crate::kernel::{EntryName, EntryNameRef, Outcome};
 use crate::pending::new_contents::NewContents;
 use crate::pending::sender::WriteBehindSender;
 use crate::pending::{Name, Pending};
@@ -32,8 +32,8 @@ fn outcome_of<T>(outcome: Local<T>) -> Outcome<Option<T>> {
     }
 }
 
-fn place((directory, name): &EntryName) -> Place {
-    Place { directory: *directory, name: name.clone() }
+fn place(entry: &EntryName) -> Place {
+    Place { directory: entry.0, name: entry.1.clone() }
 }
 
 impl Pending {
@@ -100,7 +100,7 @@ impl Pending {
     }
 
     /// The kernel's TTLs for a name and an inode that delegations of this mount cover.
-    pub fn delegated_ttls(&self, place: Option<(FileId, &[u8])>, inode: FileId) -> Ttls {
+    pub fn delegated_ttls(&self, place: Option<EntryNameRef>, inode: FileId) -> Ttls {
         let Some(sender) = &self.sender else { return Ttls::default() };
         let (now, mut core) = (boot_time(), sender.core());
         let until: Time = core.valid_until().min(now + DELEGATED);
@@ -122,7 +122,8 @@ impl Pending {
     }
 
     /// Resolves a name for a thread in the table of a delegated directory.
-    pub async fn look_up_delegated(&self, (directory, name): &EntryName, thread: u32) -> Outcome<Found> {
+    pub async fn look_up_delegated(&self, entry: &EntryName, thread: u32) -> Outcome<Found> {
+        let (directory, name) = entry;
         let Some(sender) = &self.sender else { return Ok(Found::Unknown) };
         let below = sender.core().subdirectory(*directory, name);
         if let Some(below) =
@@ -193,9 +194,11 @@ impl Pending {
         &self,
         name: &EntryName,
         node: NewNode,
-        rights: (u32, Owner),
+        mode: u32,
+        owner: Owner,
     ) -> Outcome<Option<Attr>> {
-        self.try_delay(name.0, |core| core.make(place(name), node, rights, boot_time(), now_ns())).await
+        self.try_delay(name.0, |core| core.make(place(name), node, (mode, owner), boot_time(), now_ns()))
+            .await
     }
 
     pub async fn try_unlink_delayed(
@@ -246,12 +249,13 @@ impl Pending {
     pub async fn try_create_delayed(
         &self,
         name: &EntryName,
-        rights: (u32, Owner),
+        mode: u32,
+        owner: Owner,
         with_chunk: bool,
     ) -> Outcome<Option<ExactStat>> {
         let Some(sender) = &self.sender else { return Ok(None) };
         if !with_chunk {
-            let Some(attr) = self.try_make_delayed(name, NewNode::File, rights).await? else {
+            let Some(attr) = self.try_make_delayed(name, NewNode::File, mode, owner).await? else {
                 return Ok(None);
             };
             sender.contents.created(attr.file);
@@ -262,7 +266,8 @@ impl Pending {
         }
         // Without a reserved file, the masters create one, or refuse with the reason.
         let Some((reserved, chunk)) = sender.take_file(name.0).await else { return Ok(None) };
-        let made = outcome_of(sender.core().make_file(place(name), reserved, rights, boot_time(), now_ns()))?;
+        let made =
+            outcome_of(sender.core().make_file(place(name), reserved, (mode, owner), boot_time(), now_ns()))?;
         let Some(attr) = made else { return Ok(None) };
         sender.remember_chunk(reserved.file, chunk.clone());
         sender.contents.created(reserved.file);

@@ -107,7 +107,8 @@ impl KernelView {
         self: &Arc<Self>,
         place: EntryName,
         attr: &Attr,
-        (thread, began): (u32, Instant),
+        thread: u32,
+        began: Instant,
     ) -> Outcome<()> {
         if let Some((directory, name)) = self.moved_names.outdated(attr, &place, thread, began.elapsed()) {
             let renames = tokio::task::spawn_blocking(move || CallingProcess(thread).renames()).await;

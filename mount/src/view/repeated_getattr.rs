@@ -32,7 +32,7 @@ fn bucket(file: FileId) -> usize {
 
 impl RepeatedGetattr {
     /// Remembers the attributes that a thread is about to get, and when it requested them.
-    pub fn record(&self, (thread, asked): (u32, Instant), stat: KernelAttr) {
+    pub fn record(&self, thread: u32, asked: Instant, stat: KernelAttr) {
         // Threads of other PID namespaces all have the id 0, and cannot be distinguished.
         if thread == 0 {
             return;
@@ -74,14 +74,14 @@ mod tests {
     fn answers_from_before_a_change_are_not_repeated() {
         let (repeated_getattr, stat) = (RepeatedGetattr::default(), KernelAttr::exact(ATTR, 1));
         let asked = Instant::now();
-        repeated_getattr.record((7, asked), stat.clone());
+        repeated_getattr.record(7, asked, stat.clone());
         repeated_getattr.forget(ATTR.file);
         assert!(repeated_getattr.next(7, Some(ATTR.file)).is_none(), "another thread has changed the file");
-        repeated_getattr.record((7, asked), stat.clone());
+        repeated_getattr.record(7, asked, stat.clone());
         assert!(repeated_getattr.next(7, Some(ATTR.file)).is_none(), "the answer was late");
         let start = Instant::now();
         while Instant::now() == start {}
-        repeated_getattr.record((7, Instant::now()), stat);
+        repeated_getattr.record(7, Instant::now(), stat);
         assert!(repeated_getattr.next(7, Some(FileId(ATTR.file.0 + 1))).is_none(), "another file");
     }
 }

@@ -47,6 +47,13 @@ pub struct Listed {
     pub is_current: bool,
 }
 
+/// The figures of `statfs`, in bytes.
+#[derive(Clone, Copy)]
+pub struct Space {
+    pub total: u64,
+    pub free: u64,
+}
+
 impl KernelView {
     /// Records and returns the attributes and TTLs for a reply that is about to be sent.
     fn answer(&self, place: Option<&EntryName>, stat: &KernelAttr) -> (FileAttr, Ttls) {
@@ -108,7 +115,7 @@ impl KernelView {
     pub fn reply_entry(self: &Arc<Self>, reply: ReplyEntry, request: &EntryRequest, stat: &KernelAttr) {
         let (began, (attr, ttls)) = (Instant::now(), self.entry(&request.place, stat));
         if ttls.attr.is_zero() && stat.read_ns > 0 {
-            self.repeated_getattr.record((request.thread, request.asked), stat.clone());
+            self.repeated_getattr.record(request.thread, request.asked, stat.clone());
         }
         reply.entry_with_ttls(&ttls.attr, &ttls.name, &attr, Generation(0));
         self.expire_late(began, Some(&request.place), Some(&stat.attr));
@@ -126,13 +133,14 @@ impl KernelView {
         request: &EntryRequest,
         attr: Attr,
         asked: Time,
-        (handle, flags): (FileHandle, FopenFlags),
+        handle: FileHandle,
+        flags: FopenFlags,
     ) {
         let (began, stat) = (Instant::now(), self.made(&request.place, attr).aged(Age::Fresh(asked)));
         let (attr, ttls) = self.entry(&request.place, &stat);
         let time = ttls.name.min(ttls.attr);
         if time.is_zero() {
-            self.repeated_getattr.record((request.thread, request.asked), stat.clone());
+            self.repeated_getattr.record(request.thread, request.asked, stat.clone());
         }
         reply.created(&time, &attr, Generation(0), handle, flags);
         self.expire_late(began, Some(&request.place), Some(&stat.attr));
@@ -226,12 +234,7 @@ impl KernelView {
     }
 
     /// Replies to a successful rename or exchange, which the kernel then applies to its own cache.
-    pub async fn reply_renamed(
-        &self,
-        reply: ReplyEmpty,
-        (old, new): (EntryName, EntryName),
-        exchanges: bool,
-    ) {
+    pub async fn reply_renamed(&self, reply: ReplyEmpty, old: EntryName, new: EntryName, exchanges: bool) {
         // Expire a moved name if the masters would send no invalidation for it.
         let must_expire = |from, to: &EntryName| self.client.has_moved(from, to) && !self.pending.holds(to.0);
         let (expires_new, expires_old) = (must_expire(&old, &new), exchanges && must_expire(&new, &old));
@@ -287,11 +290,11 @@ impl KernelView {
     }
 
     /// Replies to `statfs`. Without `space`, uses the last known figures of the mounted directory.
-    pub fn reply_space(&self, reply: ReplyStatfs, id: FileId, space: Option<(u64, u64)>) {
+    pub fn reply_space(&self, reply: ReplyStatfs, id: FileId, space: Option<Space>) {
         let mut last = self.last_space.lock().expect("never poisoned");
         *last = if id == self.root { space.or(*last) } else { last.or(space) };
-        let Some((capacity, free)) = space.or(*last) else { return reply.error(fuser::Errno::EIO) };
-        let (blocks, free) = (capacity / u64::from(BLOCK_BYTES), free / u64::from(BLOCK_BYTES));
+        let Some(Space { total, free }) = space.or(*last) else { return reply.error(fuser::Errno::EIO) };
+        let (blocks, free) = (total / u64::from(BLOCK_BYTES), free / u64::from(BLOCK_BYTES));
         let inodes = u32::MAX.into();
         reply.statfs(blocks, free, free, inodes, inodes, BLOCK_BYTES, NAME_BYTES_MAX as u32, BLOCK_BYTES);
     }

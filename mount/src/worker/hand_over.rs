@@ -10,7 +10,8 @@ use tokio::time::timeout;
 const LIMIT: Duration = Duration::from_secs(30);
 /// Initial and maximum time for which new requests are blocked while running ones drain. The maximum also
 /// limits the final flush.
-const PATIENCE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
+const DRAIN_TIMEOUT_MIN: Duration = Duration::from_millis(100);
+const DRAIN_TIMEOUT_MAX: Duration = Duration::from_secs(2);
 
 /// Returns when everything is saved, and no request is in progress except waits for locks.
 ///
@@ -25,14 +26,14 @@ pub async fn come_to_rest<'a>(
         // Flush most data before blocking any request.
         let (_, _) = tokio::join!(mount.view().pause_caching(), save(mount));
         mount.send_seals().await;
-        let mut patience = PATIENCE.0;
+        let mut patience = DRAIN_TIMEOUT_MIN;
         loop {
             match attempt(mount, admission, patience).await {
                 Ok(closed) => return closed,
                 Err(why) => obstacle = why,
             }
             tokio::time::sleep(patience).await;
-            patience = (2 * patience).min(PATIENCE.1);
+            patience = (2 * patience).min(DRAIN_TIMEOUT_MAX);
             let _ = save(mount).await;
         }
     };
@@ -49,7 +50,7 @@ async fn attempt<'a>(
     patience: Duration,
 ) -> Result<ClosedGate<'a>, String> {
     let closed = admission.close(patience).await.ok_or("calls of programs wait for the servers")?;
-    timeout(PATIENCE.1, save(mount))
+    timeout(DRAIN_TIMEOUT_MAX, save(mount))
         .await
         .map_err(|_| "the servers take too long for what programs write")??;
     mount.settle_all().then_some(closed).ok_or_else(|| "a file is still being changed".into())
