@@ -19,7 +19,7 @@ use common::wire::path::inode_path;
 use common::{FileId, wire};
 use fuser::FileHandle;
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, MutexGuard};
+use std::sync::Arc;
 use tokio::sync::Mutex;
 
 /// A name is saved as a seek point at this interval, in entries.
@@ -34,16 +34,12 @@ pub struct Directories {
     client: Client,
     pending: Arc<Pending>,
     journal: Arc<Journal>,
-    listings: std::sync::Mutex<HashMap<FileHandle, Arc<Listing>>>,
+    listings: parking_lot::Mutex<HashMap<FileHandle, Arc<Listing>>>,
 }
 
 impl Directories {
     pub fn new(client: Client, pending: Arc<Pending>, journal: Arc<Journal>) -> Directories {
         Directories { client, pending, journal, listings: Default::default() }
-    }
-
-    fn listings(&self) -> MutexGuard<'_, HashMap<FileHandle, Arc<Listing>>> {
-        self.listings.lock().expect("never poisoned")
     }
 
     fn listing(&self, handle: FileHandle, directory: FileId, state: State) -> Arc<Listing> {
@@ -53,26 +49,27 @@ impl Directories {
 
     pub fn open(&self, handle: FileHandle, directory: FileId) {
         let state = State { marks: BTreeMap::from([(0, vec![])]), ..State::unread() };
-        self.listings().insert(handle, self.listing(handle, directory, state));
+        self.listings.lock().insert(handle, self.listing(handle, directory, state));
     }
 
     /// The listing of a handle. Creates it if the handle was opened by a crashed worker and never read.
     pub fn get(&self, handle: FileHandle, directory: FileId) -> Arc<Listing> {
-        self.listings()
+        self.listings
+            .lock()
             .entry(handle)
             .or_insert_with(|| self.listing(handle, directory, State::unread()))
             .clone()
     }
 
     pub fn close(&self, handle: FileHandle) {
-        self.listings().remove(&handle);
+        self.listings.lock().remove(&handle);
     }
 
     /// Saves the directory positions in the journal for the next worker. Recounting the entries would skip
     /// names while a program removes them.
     pub fn hand_over(&self) {
         let journal = &self.journal;
-        for (handle, listing) in self.listings().iter() {
+        for (handle, listing) in self.listings.lock().iter() {
             // Only the request of a killed program can still hold this lock.
             let Ok(state) = listing.state.try_lock() else { continue };
             let (handle, directory, page) = (handle.0, listing.directory.0, &state.page);
@@ -115,7 +112,9 @@ impl Directories {
             }
         }
         for (handle, (directory, state)) in states {
-            self.listings().insert(FileHandle(handle), self.listing(FileHandle(handle), directory, state));
+            self.listings
+                .lock()
+                .insert(FileHandle(handle), self.listing(FileHandle(handle), directory, state));
         }
     }
 }

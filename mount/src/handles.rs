@@ -14,10 +14,11 @@ use common::FileId;
 use early_reads::{EarlyReads, FirstRead};
 use fuser::FileHandle;
 use losses::Losses;
+use parking_lot::{Mutex, MutexGuard};
 use small_files::SmallFiles;
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use unsaved::UnsavedMark;
 
 /// Bound of `Handles::data_votes`: the prediction flips after this many new files contradict it.
@@ -148,7 +149,7 @@ impl Handles {
     }
 
     fn table(&self) -> MutexGuard<'_, HashMap<FileId, Open>> {
-        self.files.lock().expect("never poisoned")
+        self.files.lock()
     }
 
     /// Makes the selected handles of a file fail until they are closed, for example because they have lost a

@@ -11,13 +11,14 @@
 mod memory;
 
 use memory::Slot;
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::fs::File;
 use std::io;
 use std::mem::ManuallyDrop;
 use std::os::unix::fs::FileExt;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
-use std::sync::{Arc, Mutex, MutexGuard};
 
 /// A worker takes over only a journal of this version. A changed row of the table at `Kind` needs a new one. A new row
 /// does not: workers leave records alone whose kind they do not know.
@@ -165,10 +166,6 @@ impl Journal {
         Arc::new(Journal { file, slots: Mutex::default() })
     }
 
-    fn slots(&self) -> MutexGuard<'_, Option<Slots>> {
-        self.slots.lock().expect("never poisoned")
-    }
-
     /// Writes the immutable header: the version and the encoded `Origin`. The first worker does this before
     /// the keeper gets the mount.
     pub fn write_origin(&self, origin: &[u8]) -> io::Result<()> {
@@ -219,7 +216,7 @@ impl Journal {
             inherited.0.entry(head.kind).or_default().push((record, bytes));
         }
         slots.free = (1..count).rev().filter(|number| !is_used[*number as usize]).collect();
-        *self.slots() = Some(slots);
+        *self.slots.lock() = Some(slots);
         Ok(inherited)
     }
 
@@ -236,7 +233,7 @@ impl Journal {
                 u64::from_le_bytes(word)
             }
         };
-        let mut slots = self.slots();
+        let mut slots = self.slots.lock();
         let (slots, mut next) = (slots.as_mut().expect("the journal was taken over"), 0);
         // Write the first slot last: storing its head commits the record.
         for part in (0..bytes.div_ceil(8 * SLOT_WORDS)).rev() {
@@ -284,7 +281,7 @@ impl Record {
 
 impl Drop for Record {
     fn drop(&mut self) {
-        let mut slots = self.journal.slots();
+        let mut slots = self.journal.slots.lock();
         let slots = slots.as_mut().expect("it has a record");
         let mut next = Head::of(self.first).next;
         self.first[0].store(0, Release);

@@ -20,10 +20,11 @@ use fuser::{FileHandle, INodeNo};
 use futures::future::{FutureExt, OptionFuture};
 use inodes::KernelInodes;
 use invalidation::Kernel;
+use parking_lot::Mutex;
 use rename_race::MovedNames;
 use repeated_getattr::RepeatedGetattr;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 pub struct KernelView {
     /// Used only for the client's name cache, which decides what the kernel may cache.

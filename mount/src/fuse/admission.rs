@@ -3,10 +3,11 @@
 
 use crate::fuse::metrics::Timing;
 use crate::journal::{Inherited, Journal, Kind, Record};
+use parking_lot::{Condvar, Mutex};
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
-use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
 /// Interval at which `close` checks for requests in progress.
@@ -59,7 +60,7 @@ pub struct ClosedGate<'a>(&'a Admission);
 
 impl Drop for ClosedGate<'_> {
     fn drop(&mut self) {
-        let _waiting = self.0.gate_lock.lock().expect("never poisoned");
+        let _waiting = self.0.gate_lock.lock();
         self.0.is_closed.store(false, SeqCst);
         self.0.gate_opened.notify_all();
     }
@@ -80,7 +81,7 @@ impl Admission {
 
     pub fn resume(&self, inherited: &mut Inherited, refuses_resent: bool) {
         let begun = inherited.take(Kind::Begun).map(|(record, [request], _)| (request, record));
-        self.begun.lock().expect("never poisoned").extend(begun);
+        self.begun.lock().extend(begun);
         self.refuses_resent.store(refuses_resent, SeqCst);
     }
 
@@ -95,7 +96,7 @@ impl Admission {
         let in_progress = Some(self.pass_gate()).filter(|_| repeat != Repeat::Unawaited);
         let ticket = |begun| Ticket { _timing: timing, _begun: begun, _in_progress: in_progress };
         if is_resent && repeat != Repeat::Always {
-            let begun = self.begun.lock().expect("never poisoned").remove(&request);
+            let begun = self.begun.lock().remove(&request);
             if begun.is_some() || self.refuses_resent.load(SeqCst) {
                 return Err(ticket(begun));
             }
@@ -113,8 +114,7 @@ impl Admission {
                 return in_progress;
             }
             drop(in_progress);
-            let waiting = self.gate_lock.lock().expect("never poisoned");
-            drop(self.gate_opened.wait_while(waiting, |()| self.is_closed.load(SeqCst)));
+            self.gate_opened.wait_while(&mut self.gate_lock.lock(), |()| self.is_closed.load(SeqCst));
         }
     }
 

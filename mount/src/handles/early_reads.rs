@@ -5,8 +5,8 @@ use bytes::Bytes;
 use client::{Attr, EarlyRead};
 use common::FileId;
 use common::wire::client_master::OVERWRITING;
+use parking_lot::Mutex;
 use std::collections::VecDeque;
-use std::sync::Mutex;
 use tokio::task::JoinHandle;
 
 /// How many bytes are requested while a file is opened.
@@ -51,7 +51,7 @@ impl EarlyReads {
     /// Replaces the prefetched read of a file that was just opened. A later handle must not get data that was
     /// fetched for an earlier one.
     pub fn replace(&self, attr: &Attr, read: Option<FirstRead>) {
-        let mut reads = self.0.lock().expect("never poisoned");
+        let mut reads = self.0.lock();
         reads.retain(|(of, ..)| *of != attr.file);
         reads.extend(read.map(|read| (attr.file, version(attr), read)));
         if reads.len() > READS_MAX {
@@ -61,19 +61,19 @@ impl EarlyReads {
 
     /// Discards a file's prefetched read, because its data has changed or must be revalidated.
     pub fn forget(&self, file: FileId) {
-        self.0.lock().expect("never poisoned").retain(|(of, ..)| *of != file);
+        self.0.lock().retain(|(of, ..)| *of != file);
     }
 
     /// Discards all locally known contents, because other clients may now change these files.
     pub fn forget_known(&self) {
-        let mut reads = self.0.lock().expect("never poisoned");
+        let mut reads = self.0.lock();
         reads.retain(|(.., read)| !matches!(read, FirstRead::Known(_)));
     }
 
     /// Discards a prefetched read that predates the attributes being sent to the kernel, which would cache
     /// the stale data until they change again.
     pub fn check(&self, attr: &Attr) {
-        let mut reads = self.0.lock().expect("never poisoned");
+        let mut reads = self.0.lock();
         // The timestamps of a file that is being overwritten do not reflect each change.
         let is_steady = attr.device & OVERWRITING == 0;
         reads.retain(|(of, its, _)| *of != attr.file || is_steady && *its == version(attr));
@@ -81,7 +81,7 @@ impl EarlyReads {
 
     /// Removes and returns a file's prefetched read.
     pub fn take(&self, file: FileId) -> Option<FirstRead> {
-        let mut reads = self.0.lock().expect("never poisoned");
+        let mut reads = self.0.lock();
         let at = reads.iter().position(|(of, ..)| *of == file)?;
         reads.remove(at).map(|(.., read)| read)
     }

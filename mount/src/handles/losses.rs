@@ -9,9 +9,10 @@ pub(crate) mod server;
 use crate::journal::{Inherited, Journal, Kind, Record};
 use crate::kernel::Errno;
 use common::FileId;
+use parking_lot::Mutex;
 use server::Server;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 /// Flags in the journal record of a loss.
 const MAY_BE_CACHED: u64 = 1;
@@ -68,13 +69,9 @@ impl Losses {
         Losses { journal, state: Mutex::default() }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("never poisoned")
-    }
-
     /// Restores the losses that earlier workers have not reported.
     pub(super) fn resume(&self, inherited: &mut Inherited) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         for (record, [file, errno, flags, pid, started], _) in inherited.take(Kind::Loss) {
             let server = Server::from_words([pid, started]);
             state.files.insert(FileId(file), Loss { record, errno: Errno(errno as i32), flags, server });
@@ -88,7 +85,7 @@ impl Losses {
     pub fn add(&self, file: FileId, errno: Errno) {
         let record = self.journal.add(Kind::Loss, &[file.0, errno.0 as u64, 0, 0, 0], &[]);
         let mut loss = Loss { record, errno, flags: 0, server: None };
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if let Some(earlier) = state.files.get(&file) {
             loss.add_flags(earlier.flags & MAY_BE_CACHED);
             loss.set_server(earlier.server);
@@ -99,12 +96,14 @@ impl Losses {
     /// Records that the file's programs use no locks. They cannot notice that one of them has exited, and
     /// that their caches are stale.
     pub fn set_may_be_cached(&self, file: FileId) {
-        self.state().files.get_mut(&file).into_iter().for_each(|loss| loss.add_flags(MAY_BE_CACHED));
+        self.state.lock().files.get_mut(&file).into_iter().for_each(|loss| loss.add_flags(MAY_BE_CACHED));
     }
 
     /// Records that a child of this forking server has exited without seeing the file's write error.
     pub fn set_server(&self, file: FileId, server: Server) {
-        if let Some(loss) = self.state().files.get_mut(&file).filter(|loss| loss.flags & MAY_BE_CACHED != 0) {
+        if let Some(loss) =
+            self.state.lock().files.get_mut(&file).filter(|loss| loss.flags & MAY_BE_CACHED != 0)
+        {
             loss.set_server(Some(server));
         }
     }
@@ -112,20 +111,26 @@ impl Losses {
     /// Records that the process `pid` has received the file's write error from its own `close`.
     pub fn on_heard_by(&self, file: FileId, pid: u32) {
         let is_its = |loss: &&mut Loss| loss.server.is_some_and(|server| server.is(pid));
-        self.state().files.get_mut(&file).filter(is_its).into_iter().for_each(|loss| loss.set_server(None));
+        self.state
+            .lock()
+            .files
+            .get_mut(&file)
+            .filter(is_its)
+            .into_iter()
+            .for_each(|loss| loss.set_server(None));
     }
 
     /// The forking server that still believes that the file's lost data was written.
     pub fn server(&self, file: FileId) -> Option<Server> {
-        self.state().files.get(&file)?.server
+        self.state.lock().files.get(&file)?.server
     }
 
     pub fn files(&self) -> Vec<FileId> {
-        self.state().files.keys().copied().collect()
+        self.state.lock().files.keys().copied().collect()
     }
 
     pub(super) fn on_opened(&self, file: FileId, handle: u64) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if let Some(errno) = state.files.get(&file).map(|loss| loss.errno) {
             let record = self.journal.add(Kind::Untold, &[handle, errno.0 as u64], &[]);
             state.handles.insert(handle, (errno, record));
@@ -135,7 +140,7 @@ impl Losses {
     /// Clears the errors of refused writes after a file was truncated to length 0. A loss in a crash (`EIO`)
     /// stays, since programs may have to recover.
     pub(super) fn on_emptied(&self, file: FileId, handles: &[u64]) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.files.get(&file).is_some_and(|loss| loss.errno != Errno::EIO) {
             state.files.remove(&file);
             state.handles.retain(|handle, (errno, _)| *errno == Errno::EIO || !handles.contains(handle));
@@ -143,13 +148,13 @@ impl Losses {
     }
 
     pub(super) fn on_closed(&self, handle: u64) {
-        self.state().handles.remove(&handle);
+        self.state.lock().handles.remove(&handle);
     }
 
     /// Takes the error that `fsync` must return for a handle. `failure` is the error of a handle that fails
     /// in any case.
     pub fn tell(&self, file: FileId, handle: u64, failure: Option<Errno>) -> Option<Telling> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let (untold, record) = state.handles.remove(&handle).unzip();
         let errno = failure.or(untold)?;
         Some(Telling { errno, _records: [record, state.files.remove(&file).map(|loss| loss.record)] })
@@ -159,7 +164,7 @@ impl Losses {
     /// own `fsync`.
     pub fn tell_for_mount(&self) -> Option<Errno> {
         let mut errno = None;
-        for loss in self.state().files.values_mut().filter(|loss| loss.flags & IS_TOLD_BY_MOUNT == 0) {
+        for loss in self.state.lock().files.values_mut().filter(|loss| loss.flags & IS_TOLD_BY_MOUNT == 0) {
             loss.add_flags(IS_TOLD_BY_MOUNT);
             errno = Some(loss.errno);
         }

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use client::{Attr, CachedStat, Client, FileKind, ReadAhead};
 use common::wire::client_master::OVERWRITING;
 use common::{FileId, Mutant};
+use parking_lot::Mutex;
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard};
 use tokio::task::JoinHandle;
 
 /// Maximum number of prefetched files; the oldest is evicted. They take 32 MiB at most.
@@ -35,10 +35,6 @@ pub fn is_small_and_sealed(attr: &Attr) -> bool {
 }
 
 impl SmallFiles {
-    fn reads(&self) -> MutexGuard<'_, VecDeque<Read>> {
-        self.reads.lock().expect("never poisoned")
-    }
-
     /// Called when a program opens a small sealed file for reading. Returns its prefetched data, if any, and
     /// prefetches the files of the directory that will probably follow. `is_wanted` says whether a file is
     /// worth prefetching.
@@ -55,13 +51,13 @@ impl SmallFiles {
             let known = client.known_stat(file).filter(|known| is_small_and_sealed(&known.attr));
             known.is_some_and(|known| is_wanted(file) && self.read(client, known))
         };
-        let mut predictor = self.predictor.lock().expect("never poisoned");
+        let mut predictor = self.predictor.lock();
         predictor.on_open((directory, attr.file), found.is_some(), || client.known_inodes(directory), read);
         found.map(|read| FirstRead::Ahead(read.data))
     }
 
     fn read(&self, client: &Client, known: CachedStat) -> bool {
-        let (file, version, mut reads) = (known.attr.file, version(&known.attr), self.reads());
+        let (file, version, mut reads) = (known.attr.file, version(&known.attr), self.reads.lock());
         if reads.iter().any(|read| read.file == file) {
             return false;
         }
@@ -78,7 +74,7 @@ impl SmallFiles {
     }
 
     fn take(&self, file: FileId) -> Option<Read> {
-        let mut reads = self.reads();
+        let mut reads = self.reads.lock();
         let at = reads.iter().position(|read| read.file == file)?;
         reads.remove(at)
     }

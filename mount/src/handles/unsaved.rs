@@ -4,7 +4,8 @@
 use crate::journal::{Inherited, Journal, Kind, Record};
 use client::Unsaved;
 use common::FileId;
-use std::sync::{Arc, Mutex, MutexGuard};
+use parking_lot::Mutex;
+use std::sync::Arc;
 
 pub struct UnsavedMark {
     journal: Arc<Journal>,
@@ -25,7 +26,7 @@ pub struct Changing(Arc<UnsavedMark>);
 
 impl Drop for Changing {
     fn drop(&mut self) {
-        self.0.state().changes -= 1;
+        self.0.state.lock().changes -= 1;
     }
 }
 
@@ -49,12 +50,8 @@ impl UnsavedMark {
         Arc::new(UnsavedMark { journal, file, state: Mutex::default() })
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("never poisoned")
-    }
-
     pub fn get(&self) -> Unsaved {
-        self.state().get()
+        self.state.lock().get()
     }
 
     fn set(&self, state: &mut State, unsaved: Unsaved) {
@@ -67,7 +64,7 @@ impl UnsavedMark {
 
     /// Starts a change, and raises the dirty mark to at least `unsaved`.
     pub fn begin(self: &Arc<Self>, unsaved: Unsaved) -> Changing {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.changes += 1;
         let highest = state.get().max(unsaved);
         self.set(&mut state, highest);
@@ -77,7 +74,7 @@ impl UnsavedMark {
     /// Lowers the dirty mark to the level that the callback returns. Returns `false` if a change is in
     /// progress.
     pub fn settle(&self, look: impl FnOnce() -> Unsaved) -> bool {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.changes == 0 && state.mark.is_some() {
             let lowest = state.get().min(look());
             self.set(&mut state, lowest);

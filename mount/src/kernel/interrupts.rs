@@ -1,8 +1,9 @@
 //! Ends the wait for a lock when the kernel says that the program has got a signal.
 
 use crate::kernel::errno::{Errno, Outcome};
+use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use tokio::sync::Semaphore;
 
 /// A semaphore without permits, which is closed when the program gets a signal.
@@ -23,15 +24,11 @@ struct Watched {
 
 impl Drop for Watched {
     fn drop(&mut self) {
-        self.interrupts.signals().remove(&self.request);
+        self.interrupts.0.lock().remove(&self.request);
     }
 }
 
 impl Interrupts {
-    fn signals(&self) -> MutexGuard<'_, HashMap<u64, Signal>> {
-        self.0.lock().expect("never poisoned")
-    }
-
     /// Wraps the operation for a request, so that it can call `interruptible`. Signals count from now on.
     pub fn watch<F: Future>(
         self: &Arc<Self>,
@@ -39,7 +36,7 @@ impl Interrupts {
         operation: F,
     ) -> impl Future<Output = F::Output> + use<F> {
         let signal = Arc::new(Semaphore::new(0));
-        self.signals().insert(request, signal.clone());
+        self.0.lock().insert(request, signal.clone());
         let watched = Watched { interrupts: self.clone(), request };
         SIGNAL.scope(signal, async move {
             let _watched = watched;
@@ -49,7 +46,7 @@ impl Interrupts {
 
     /// Interrupts a request, because its program has got a signal.
     pub fn interrupt(&self, request: u64) {
-        self.signals().get(&request).inspect(|signal| signal.close());
+        self.0.lock().get(&request).inspect(|signal| signal.close());
     }
 }
 
@@ -76,6 +73,6 @@ mod tests {
         let other = interrupts.watch(4, interruptible(tokio::task::yield_now()));
         interrupts.interrupt(2);
         assert_eq!((interrupted.await, other.await), (Err(Errno::EINTR), Ok(())));
-        assert!(interrupts.signals().is_empty());
+        assert!(interrupts.0.lock().is_empty());
     }
 }

@@ -5,10 +5,10 @@
 //! would ever fail that request. Therefore such a thread has a table of descriptors of its own, with only a clone of the
 //! connection. The original closes with the other threads, and the kernel fails the requests that were read from it.
 
+use parking_lot::Mutex;
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
-use std::sync::Mutex;
 use std::sync::mpsc::{Sender, channel};
 
 /// `FUSE_DEV_IOC_CLONE`
@@ -37,14 +37,14 @@ impl Isolation {
 
     /// Blocks until `notify` has run. It may use no descriptor but that of the session.
     pub fn run(&self, notify: impl Fn() -> io::Result<()> + Send + 'static) -> io::Result<()> {
-        let idle = self.idle.lock().expect("never poisoned").pop();
+        let idle = self.idle.lock().pop();
         let Some(thread) = idle.or_else(|| self.start_thread()) else { return notify() };
         let (tell, told) = channel();
         // Send `notify` back to the caller: it may own descriptors that the isolated thread cannot close.
         let job = move || drop(tell.send((notify(), notify)));
         thread.send(Box::new(job)).expect("a thread runs as long as it has a sender");
         let (outcome, _notify) = told.recv().map_err(io::Error::other)?;
-        let mut idle = self.idle.lock().expect("never poisoned");
+        let mut idle = self.idle.lock();
         if idle.len() < IDLE_MAX {
             idle.push(thread);
         }

@@ -10,9 +10,10 @@ use common::fence::WriterIds;
 use common::limits::{CLAIM_RANGES_MAX, DRIFT_PERCENT, LOCK_LEASE_MS};
 use common::{ClientId, FileId, LockRange, LockRanges, Lockable, Span, Time};
 use fuser::FileHandle;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
@@ -235,7 +236,7 @@ impl LockTable {
 
     /// Locks the state. If the lease has expired, first marks all file locks as lost.
     fn state(&self) -> MutexGuard<'_, State> {
-        let mut state = self.state.lock().expect("never poisoned");
+        let mut state = self.state.lock();
         if state.lease.as_ref().is_some_and(|lease| boot_time() >= lease.until) {
             state.lose(&self.handles);
             self.changed.notify_waiters();
@@ -402,7 +403,7 @@ impl LockTable {
     }
 
     pub(super) fn lose(&self, holder: ClientId) {
-        let mut state = self.state.lock().expect("never poisoned");
+        let mut state = self.state.lock();
         if state.lease.as_ref().is_some_and(|lease| lease.holder == holder) {
             state.lose(&self.handles);
             self.changed.notify_waiters();
@@ -526,7 +527,7 @@ mod tests {
     fn a_handle_that_lost_its_lock_fails_until_it_is_closed() {
         let locks = locks();
         assert!(!is_lost(&locks, 10) && locks.knows(FILE.file, 10));
-        locks.state.lock().unwrap().lease.as_mut().unwrap().until = boot_time();
+        locks.state.lock().lease.as_mut().unwrap().until = boot_time();
         assert!(is_lost(&locks, 10) && !is_lost(&locks, 20), "the lease is over");
         assert!(locks.step(&wanted(1, 0, 9, true)).is_err());
         assert!(matches!(locks.step(&wanted(2, 0, 9, true)).unwrap(), Step::Unclaimed));

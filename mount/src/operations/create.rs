@@ -7,8 +7,9 @@ use crate::pending::Name;
 use client::{Attr, Error, ExactStat, Owner, Unsaved};
 use common::Code;
 use fuser::FileHandle;
+use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How long a creation is repeated if other programs keep creating and deleting the same file.
@@ -29,7 +30,7 @@ impl CreateRetries {
     /// Whether to return `ESTALE` to a thread, so that the kernel repeats its lookup. The kernel retries only
     /// once per system call.
     fn gets_estale(&self, thread: u32, now: Instant) -> bool {
-        let mut threads = self.0.lock().expect("never poisoned");
+        let mut threads = self.0.lock();
         if threads.remove(&thread).is_some_and(|at| now.duration_since(at) < ONE_CALL) {
             return false;
         }
@@ -42,7 +43,7 @@ impl CreateRetries {
 
     /// Forgets a thread's `ESTALE` once it opens the existing file.
     pub fn opened(&self, thread: u32) {
-        let mut threads = self.0.lock().expect("never poisoned");
+        let mut threads = self.0.lock();
         if !threads.is_empty() {
             threads.remove(&thread);
         }
@@ -156,6 +157,6 @@ mod tests {
         threads.opened(1);
         assert!(threads.gets_estale(1, now) && threads.gets_estale(1, now + ONE_CALL));
         (0..2 * THREADS_MAX as u32).for_each(|thread| _ = threads.gets_estale(thread, now));
-        assert!(threads.0.lock().unwrap().len() <= THREADS_MAX);
+        assert!(threads.0.lock().len() <= THREADS_MAX);
     }
 }

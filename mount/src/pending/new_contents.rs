@@ -5,8 +5,8 @@
 use crate::handles::early_reads::EARLY_BYTES;
 use bytes::Bytes;
 use common::FileId;
+use parking_lot::Mutex;
 use std::collections::{HashMap, VecDeque};
-use std::sync::Mutex;
 
 /// Size limit of the cache. Files that were read are evicted first, then the oldest.
 const BYTES_MAX: usize = 64 << 20;
@@ -43,7 +43,7 @@ pub struct NewContents(Mutex<State>);
 impl NewContents {
     /// Starts caching a file that a program has created.
     pub fn created(&self, file: FileId) {
-        let mut state = self.0.lock().expect("never poisoned");
+        let mut state = self.0.lock();
         state.files.insert(file, vec![]);
         state.order.push_back(file);
         state.trim();
@@ -51,7 +51,7 @@ impl NewContents {
 
     /// Appends a sequential write to the cached contents. Any other write evicts the file.
     pub fn written(&self, file: FileId, offset: u64, data: &[u8]) {
-        let mut state = self.0.lock().expect("never poisoned");
+        let mut state = self.0.lock();
         let Some(contents) = state.files.get_mut(&file) else { return };
         if offset == contents.len() as u64 && contents.len() + data.len() <= EARLY_BYTES as usize {
             contents.extend_from_slice(data);
@@ -64,17 +64,17 @@ impl NewContents {
 
     /// Evicts a file that was changed other than by a sequential write.
     pub fn forget(&self, file: FileId) {
-        self.0.lock().expect("never poisoned").forget(file);
+        self.0.lock().forget(file);
     }
 
     /// Empties the cache, because other clients may change the files from now on.
     pub fn forget_all(&self) {
-        *self.0.lock().expect("never poisoned") = State::default();
+        *self.0.lock() = State::default();
     }
 
     /// The contents of a file that has this length.
     pub fn get(&self, file: FileId, length: u64) -> Option<Bytes> {
-        let mut state = self.0.lock().expect("never poisoned");
+        let mut state = self.0.lock();
         let contents = state.files.get(&file).filter(|contents| contents.len() as u64 == length)?;
         let contents = Bytes::copy_from_slice(contents);
         // Evict this file first, since the kernel now caches it. Otherwise the copies of a tree would evict
@@ -106,7 +106,7 @@ mod tests {
             all.written(FileId(n), 0, &[1; 60_000]);
         }
         assert!(all.get(FileId(500), 60_000).is_none() && all.get(FileId(1999), 60_000).is_some());
-        let state = all.0.lock().unwrap();
+        let state = all.0.lock();
         assert_eq!(state.bytes, state.files.values().map(Vec::len).sum());
         assert!(state.bytes <= BYTES_MAX);
     }

@@ -10,9 +10,10 @@ use crate::pending::Pending;
 use client::{Attr, Changes, SetTime};
 use common::FileId;
 use common::wire::path::inode_path;
+use parking_lot::Mutex;
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::{Mutex as AsyncMutex, MutexGuard};
 use tokio::task::JoinHandle;
@@ -133,7 +134,7 @@ impl DeferredAttrs {
     /// Starts the deferral for a file that the thread `maker` has created and opened. An unidentified thread
     /// (0) gets none.
     pub fn on_created(&self, attr: Attr, place: EntryName, maker: u32) {
-        let mut files = self.files.lock().expect("never poisoned");
+        let mut files = self.files.lock();
         if maker == 0 || files.len() >= NEW_MAX {
             return;
         }
@@ -147,12 +148,12 @@ impl DeferredAttrs {
 
     /// The new file with this name.
     pub(super) fn at(&self, place: &EntryName) -> Option<FileId> {
-        let files = self.files.lock().expect("never poisoned");
+        let files = self.files.lock();
         files.iter().find_map(|(file, new)| (new.place == *place).then_some(*file))
     }
 
     fn get(&self, file: FileId) -> Option<Arc<New>> {
-        self.files.lock().expect("never poisoned").get(&file).cloned()
+        self.files.lock().get(&file).cloned()
     }
 
     /// Whether changes of a file can be deferred.
@@ -173,13 +174,12 @@ impl DeferredAttrs {
 
     /// Whether the masters' answer to a request that was sent at this time may lack changes made here before.
     pub fn is_newer(&self, file: FileId, asked: Instant) -> bool {
-        let was_sent_since =
-            || self.sent_at.lock().expect("never poisoned").get(&file).is_some_and(|sent| *sent >= asked);
+        let was_sent_since = || self.sent_at.lock().get(&file).is_some_and(|sent| *sent >= asked);
         self.has_unsent(file) || was_sent_since()
     }
 
     fn record_sent(&self, file: FileId, now: Instant) {
-        let mut sent_at = self.sent_at.lock().expect("never poisoned");
+        let mut sent_at = self.sent_at.lock();
         if sent_at.len() >= SENT_CLEANUP_EVERY && sent_at.len().is_multiple_of(SENT_CLEANUP_EVERY) {
             sent_at.retain(|_, at| now.duration_since(*at) < SENT_KEPT);
         }
@@ -188,7 +188,7 @@ impl DeferredAttrs {
 
     fn end(&self, file: FileId, new: &New, deferred: &mut DeferredState) {
         deferred.is_over = true;
-        self.files.lock().expect("never poisoned").remove(&file);
+        self.files.lock().remove(&file);
         if new.has_unsent.swap(false, Ordering::AcqRel) {
             self.unsent_files.fetch_sub(1, Ordering::AcqRel);
         }
@@ -310,7 +310,7 @@ mod tests {
         new.state.lock().await.take(Changes { mode: Some(0o600), ..keep }, 6);
         let (sent, answer) = (Mutex::new(vec![]), Arc::new(Notify::new()));
         let send = |changes: Changes| {
-            sent.lock().unwrap().push(changes.mode);
+            sent.lock().push(changes.mode);
             let answer = answer.clone();
             tokio::spawn(async move { answer.notified().await })
         };
@@ -319,7 +319,7 @@ mod tests {
         answer.notify_one();
         assert!(new.send_changes(send).await.1);
         assert!(!new.send_changes(send).await.1, "the masters have got it");
-        assert_eq!(*sent.lock().unwrap(), [Some(0o600)]);
+        assert_eq!(*sent.lock(), [Some(0o600)]);
     }
 
     #[test]
@@ -359,6 +359,6 @@ mod tests {
         assert!(new.state.try_lock().unwrap().is_over, "a change that waits for the lock must see this");
         let more = (0..2 * NEW_MAX as u64).map(|n| Attr { file: FileId(n), ..ATTR });
         more.for_each(|attr| attrs.on_created(attr, place("a"), 3));
-        assert_eq!(attrs.files.lock().unwrap().len(), NEW_MAX);
+        assert_eq!(attrs.files.lock().len(), NEW_MAX);
     }
 }

@@ -16,10 +16,11 @@ use client::{ChunkInfo, Client, Error, Policy, boot_time};
 use common::wire::delegation::DelegationReply;
 use common::{ClientId, Code, Feature, FileId, Time};
 use mark::{Core, CoreGuard};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, RwLock};
 
@@ -166,11 +167,11 @@ impl WriteBehindSender {
     }
 
     pub fn predictor(&self) -> MutexGuard<'_, DelegationPredictor> {
-        self.predictor.lock().expect("never poisoned")
+        self.predictor.lock()
     }
 
     pub fn tree_removal(&self) -> MutexGuard<'_, TreeRemoval> {
-        self.tree_removal.lock().expect("never poisoned")
+        self.tree_removal.lock()
     }
 
     /// Whether hard links can be delayed.
@@ -179,7 +180,7 @@ impl WriteBehindSender {
     }
 
     fn holder(&self) -> ClientId {
-        *self.holder.lock().expect("never poisoned")
+        *self.holder.lock()
     }
 
     /// Wakes the sending task. Call this after queueing a change.
@@ -346,7 +347,7 @@ impl WriteBehindSender {
             tracing::error!(%mount, changes, oldest_ms, %error, "delayed changes are lost, because the masters have ended the delegations of this mount: unmount, mount again, and repeat what was done from `oldest_ms` before this line on");
         }
         self.forget_contents();
-        self.files.lock().expect("never poisoned").clear();
+        self.files.lock().clear();
         self.progress.notify_waiters();
         self.wake.notify_one();
     }
@@ -355,7 +356,7 @@ impl WriteBehindSender {
         while !self.is_lost.load(Ordering::Acquire) {
             match self.client.begin_delegations(self.name.clone()).await {
                 Ok(holder) => {
-                    *self.holder.lock().expect("never poisoned") = holder;
+                    *self.holder.lock() = holder;
                     return;
                 }
                 Err(_) => tokio::time::sleep(AGAIN).await,
@@ -444,7 +445,7 @@ impl WriteBehindSender {
     }
 
     pub fn remember_chunk(&self, file: FileId, chunk: ChunkInfo) {
-        let mut chunks = self.chunks.lock().expect("never poisoned");
+        let mut chunks = self.chunks.lock();
         if chunks.len() >= CHUNKS_MAX {
             chunks.clear();
         }
@@ -453,13 +454,13 @@ impl WriteBehindSender {
 
     /// The cached chunk of a new file, if `length` fits into that one chunk.
     pub fn chunk(&self, file: FileId, length: u64, chunk_bytes: u64) -> Option<ChunkInfo> {
-        let chunk = self.chunks.lock().expect("never poisoned").get(&file).cloned()?;
+        let chunk = self.chunks.lock().get(&file).cloned()?;
         (length <= chunk_bytes).then_some(ChunkInfo { length, ..chunk })
     }
 
     /// Discards the cached chunk of a file that may get further chunks.
     pub fn forget_chunk(&self, file: FileId) {
-        self.chunks.lock().expect("never poisoned").remove(&file);
+        self.chunks.lock().remove(&file);
     }
 
     /// Sends the bytes of a closed file. Its name follows when all replicas have them.
@@ -501,7 +502,7 @@ impl WriteBehindSender {
     pub async fn end(&self) -> Outcome<()> {
         let sent = self.send_all().await;
         let left: Vec<FileId> = {
-            let mut files = self.files.lock().expect("never poisoned");
+            let mut files = self.files.lock();
             std::mem::take(&mut *files).into_values().flatten().map(|reserved| reserved.file.file).collect()
         };
         if sent.is_ok() {

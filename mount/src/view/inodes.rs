@@ -19,11 +19,12 @@ use client::{Attr, FileKind};
 use common::FileId;
 use common::wire::client_master::{ACL_XATTRS, DESCRIBED, OVERWRITING};
 use fuser::{FileAttr, FileType};
+use parking_lot::{Mutex, MutexGuard};
 use records::LastAttr;
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Bound;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 
 /// Serializes the notifications that show the kernel remote changes of one file.
 pub type Turn = Arc<tokio::sync::Mutex<()>>;
@@ -137,7 +138,7 @@ impl KernelInodes {
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().expect("never poisoned")
+        self.table.lock()
     }
 
     /// Increments the lookup count. Call this before sending a reply with the inode.

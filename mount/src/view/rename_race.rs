@@ -11,8 +11,9 @@ use crate::view::KernelView;
 use client::{Attr, FileKind};
 use common::FileId;
 use common::wire::cache::CACHE_ANSWER_MS;
+use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The tables are cleared when they reach this many files or threads.
@@ -44,7 +45,7 @@ pub struct MovedNames(Mutex<State>);
 
 impl MovedNames {
     fn with<T>(&self, f: impl FnOnce(&mut State) -> T) -> T {
-        f(&mut self.0.lock().expect("never poisoned"))
+        f(&mut self.0.lock())
     }
 
     /// Records a name that is sent to the kernel. `thread` is set if it answers a lookup.

@@ -4,8 +4,8 @@
 
 use crate::kernel::attr::KernelAttr;
 use common::FileId;
+use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 /// A `getattr` within this time counts as part of the same system call. A later one may belong to the
@@ -37,7 +37,7 @@ impl RepeatedGetattr {
         if thread == 0 {
             return;
         }
-        let mut answers = self.0.lock().expect("never poisoned");
+        let mut answers = self.0.lock();
         if answers.changed.get(&bucket(stat.attr.file)).is_some_and(|changed| *changed >= asked) {
             // These attributes predate another thread's change. The kernel ignores them now, but would accept
             // them as the reply to a later request.
@@ -51,7 +51,7 @@ impl RepeatedGetattr {
 
     /// Discards the cached attributes of a file that a program has changed.
     pub fn forget(&self, file: FileId) {
-        let mut answers = self.0.lock().expect("never poisoned");
+        let mut answers = self.0.lock();
         answers.threads.retain(|_, (stat, _)| stat.attr.file != file);
         answers.changed.insert(bucket(file), Instant::now());
     }
@@ -59,7 +59,7 @@ impl RepeatedGetattr {
     /// Removes the thread's cached attributes. Returns them if they are recent and belong to the file
     /// `wanted`.
     pub fn next(&self, thread: u32, wanted: Option<FileId>) -> Option<KernelAttr> {
-        let threads = &mut self.0.lock().expect("never poisoned").threads;
+        let threads = &mut self.0.lock().threads;
         let (stat, at) = if threads.is_empty() { None } else { threads.remove(&thread) }?;
         (wanted == Some(stat.attr.file) && at.elapsed() < ONE_CALL).then_some(stat)
     }

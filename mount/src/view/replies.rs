@@ -148,7 +148,7 @@ impl KernelView {
 
     pub fn reply_attr(self: &Arc<Self>, reply: ReplyAttr, stat: &KernelAttr) {
         if stat.attr.file == self.root {
-            self.root_attr.lock().expect("never poisoned").clone_from(&stat.attr);
+            self.root_attr.lock().clone_from(&stat.attr);
         }
         let (began, (attr, ttls)) = (Instant::now(), self.answer(None, stat));
         self.inodes.record_attr(stat.attr.file, &attr);
@@ -169,7 +169,7 @@ impl KernelView {
                 reply.attr(&Duration::ZERO, &FileAttr { nlink: 0, ..last });
             }
             Err(Errno::EIO) if id == self.root => {
-                let last = self.root_attr.lock().expect("never poisoned").clone();
+                let last = self.root_attr.lock().clone();
                 self.reply_uncached(reply, last);
             }
             Err(e) => reply.error(e.into()),
@@ -291,7 +291,7 @@ impl KernelView {
 
     /// Replies to `statfs`. Without `space`, uses the last known figures of the mounted directory.
     pub fn reply_space(&self, reply: ReplyStatfs, id: FileId, space: Option<Space>) {
-        let mut last = self.last_space.lock().expect("never poisoned");
+        let mut last = self.last_space.lock();
         *last = if id == self.root { space.or(*last) } else { last.or(space) };
         let Some(Space { total, free }) = space.or(*last) else { return reply.error(fuser::Errno::EIO) };
         let (blocks, free) = (total / u64::from(BLOCK_BYTES), free / u64::from(BLOCK_BYTES));

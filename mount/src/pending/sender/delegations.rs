@@ -83,7 +83,7 @@ impl WriteBehindSender {
     /// Whether the masters have refused the delegation of a directory just before. Refused prefetches do not count
     /// for a program that needs the directory now.
     fn was_refused(&self, directory: FileId, is_early: bool) -> bool {
-        let refused = self.refused.lock().expect("never poisoned");
+        let refused = self.refused.lock();
         let found = refused.get(&directory).filter(|(at, _)| at.elapsed() < REFUSED_FOR);
         found.is_some_and(|(_, was_early)| is_early || !was_early)
     }
@@ -97,7 +97,7 @@ impl WriteBehindSender {
 
     /// Prevents requests for the delegation of a directory for `REFUSED_FOR`.
     pub fn refuse(&self, directory: FileId, is_early: bool) {
-        let mut refused = self.refused.lock().expect("never poisoned");
+        let mut refused = self.refused.lock();
         if refused.len() >= REFUSED_MAX {
             refused.clear();
         }

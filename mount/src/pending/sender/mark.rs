@@ -4,9 +4,10 @@
 use crate::journal::{Inherited, Journal, Kind, Record};
 use crate::pending::sender::WriteBehindSender;
 use client::write_behind::WriteBehind;
+use parking_lot::MutexGuard;
 use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, MutexGuard};
 
 #[derive(Default)]
 pub struct Core {
@@ -23,7 +24,7 @@ pub struct CoreGuard<'a> {
 
 impl CoreGuard<'_> {
     pub(super) fn lock(sender: &WriteBehindSender) -> CoreGuard<'_> {
-        CoreGuard { core: sender.core.lock().expect("never poisoned"), is_lost: &sender.is_lost }
+        CoreGuard { core: sender.core.lock(), is_lost: &sender.is_lost }
     }
 }
 

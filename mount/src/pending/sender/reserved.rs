@@ -39,7 +39,7 @@ impl WriteBehindSender {
     pub async fn take_file(self: &Arc<Self>, directory: FileId) -> Option<(ReservedFile, ChunkInfo)> {
         let policy = self.core().policy(directory)?;
         let take = || {
-            let mut files = self.files.lock().expect("never poisoned");
+            let mut files = self.files.lock();
             let files = files.entry(policy.clone()).or_default();
             while files.front().is_some_and(|reserved| reserved.since.elapsed() > FILES_KEPT) {
                 files.pop_front();
@@ -58,7 +58,7 @@ impl WriteBehindSender {
             let (sender, policy) = (self.clone(), policy.clone());
             tokio::spawn(async move {
                 let _alone = sender.reserving.lock().await;
-                let has = sender.files.lock().expect("never poisoned").get(&policy).map_or(0, VecDeque::len);
+                let has = sender.files.lock().get(&policy).map_or(0, VecDeque::len);
                 if has < FILES_LOW {
                     // If this fails, the next program that needs a file tries again.
                     let _ = sender.reserve_files(directory, &policy).await;
@@ -84,7 +84,7 @@ impl WriteBehindSender {
                 chunk,
                 since,
             });
-            let mut files = self.files.lock().expect("never poisoned");
+            let mut files = self.files.lock();
             if self.core().losses() == losses {
                 files.entry(policy.clone()).or_default().extend(reserved);
             }
