@@ -16,7 +16,7 @@ use crate::kernel::{CallingProcess, EntryName, Errno, Interrupts};
 use crate::locks::table::LockRequest;
 use crate::operations::Mount;
 use crate::operations::names::NewInode;
-use crate::operations::writes::WriteRequest;
+use crate::operations::writes::{WriteRequest, WriteStart};
 use crate::operations::xattrs::XattrCaller;
 use crate::view::KernelView;
 use crate::view::replies::EntryRequest;
@@ -468,8 +468,10 @@ impl Filesystem for Dispatcher {
             has_right: !write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
             caller: call.caller,
         };
-        let Some(rest) = self.mount.write(request, data) else { return reply.written(data.len() as u32) };
-        call.answer(reply, rest, |reply, _, len| reply.written(len as u32));
+        match self.mount.write(request, data) {
+            WriteStart::Done => reply.written(data.len() as u32),
+            WriteStart::Pending(rest) => call.answer(reply, rest, |reply, _, len| reply.written(len as u32)),
+        }
     }
 
     fn flush(&self, req: &Request, ino: INodeNo, fh: FileHandle, owner: LockOwner, reply: ReplyEmpty) {

@@ -9,7 +9,7 @@ use client::file_view::WritePath;
 use client::{Gathered, KnownErrors, OpenFile, Unsaved};
 use common::FileId;
 use fuser::FileHandle;
-use futures::future::{Either, FutureExt};
+use futures::future::FutureExt;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -36,76 +36,123 @@ pub struct WriteRequest {
     pub caller: CallingProcess,
 }
 
+impl WriteRequest {
+    fn appends(&self) -> bool {
+        self.flags & libc::O_APPEND != 0
+    }
+
+    /// Whether the write can replace data without updating the page cache.
+    fn can_overwrite(&self) -> bool {
+        self.path == WritePath::Direct && !self.appends()
+    }
+}
+
+pub enum WriteStart<F> {
+    /// All bytes are buffered, and the kernel can get its reply at once.
+    Done,
+    /// The reply must wait for this future, which returns the number of bytes written.
+    Pending(F),
+}
+
+/// The first step of a write that has to wait.
+enum SlowStep {
+    WriteUnbuffered(Bytes),
+    FlushFullBuffer(Option<ReadRace>),
+    Repair(ReadRace),
+}
+
+/// A read may have overtaken a write, and filled the page cache with old data.
+struct ReadRace {
+    overwriting: Overwriting,
+    /// The data to write again, if invalidating the pages is not enough.
+    rewrite: Option<Bytes>,
+}
+
 impl Mount {
-    /// Does as much of a write as needs no waiting. If it returns a future, the kernel gets its answer after
-    /// that: the number of bytes that were written.
+    /// Does as much of a write as is possible without waiting.
     pub fn write(
         self: &Arc<Self>,
         request: WriteRequest,
         data: &[u8],
-    ) -> Option<impl Future<Output = Outcome<usize>> + Send + use<>> {
-        let WriteRequest { id, offset, flags, path, is_write_back, has_right, caller, .. } = request;
-        let (end, appends) = (offset.saturating_add(data.len() as u64), flags & libc::O_APPEND != 0);
-        // A record is durable before the kernel gets the answer.
-        let changing = self.begin_change(id, if appends { Unsaved::Time } else { Unsaved::Data });
+    ) -> WriteStart<impl Future<Output = Outcome<usize>> + Send + use<>> {
+        let WriteRequest { id, offset, path, is_write_back, caller, .. } = request;
+        let end = offset.saturating_add(data.len() as u64);
+        // An append is durable before the reply, so a crash can lose only its modification time.
+        let changing = self.begin_change(id, if request.appends() { Unsaved::Time } else { Unsaved::Data });
         let data = &*if is_write_back { self.view.written_back(id, offset, data) } else { data.into() };
+        let len = data.len();
         if let Some(contents) = self.pending.contents() {
-            // The masters choose the place of what is appended.
-            contents.written(id, if appends { u64::MAX } else { offset }, data);
+            // The cluster chooses the offset of an append, so the cached contents become unknown.
+            contents.written(id, if request.appends() { u64::MAX } else { offset }, data);
         }
         let writing = if is_write_back { None } else { self.view.begin_write(id, end, path) };
-        let can_overwrite = path == WritePath::Direct && !appends;
-        let must_wait = can_overwrite && self.view.has_pages_from(id, offset)
-            || !has_right && self.view.inodes().mode_without_set_ids(id).is_some();
-        let gathered = if must_wait { Gathered::Not } else { self.gather(id, offset, data, flags) };
-        let overtaken = if matches!(gathered, Gathered::Not) { None } else { self.overtaken(request, data) };
-        let len = data.len();
-        if matches!(gathered, Gathered::Taken) && overtaken.is_none() {
-            return Some(Either::Left(writing?.written()?.map(move |()| Ok(len))));
-        }
-        let (mount, ungathered) =
-            (self.clone(), matches!(gathered, Gathered::Not).then(|| Bytes::copy_from_slice(data)));
+
+        let step = match self.gather(request, data) {
+            Gathered::Not => SlowStep::WriteUnbuffered(Bytes::copy_from_slice(data)),
+            Gathered::Full => SlowStep::FlushFullBuffer(self.find_read_race(request, data)),
+            Gathered::Taken if let Some(race) = self.find_read_race(request, data) => SlowStep::Repair(race),
+            Gathered::Taken => {
+                let Some(invalidation) = writing.and_then(Writing::written) else { return WriteStart::Done };
+                return WriteStart::Pending(invalidation.map(move |()| Ok(len)).left_future());
+            }
+        };
+        let mount = self.clone();
+        // This part continues in the background if the program is killed.
         let rest = async move {
-            let (mut overtaken, mut len) = (overtaken, len);
-            if let Some(data) = ungathered {
-                len = mount.write_ungathered(request, &data, can_overwrite).await?;
-                overtaken = mount.overtaken(request, &data[..len]);
-            } else if matches!(gathered, Gathered::Full) {
-                mount.open_file(id)?.send_gathered().await.inspect_err(|_| mount.forget_contents(id))?;
-            }
-            match overtaken {
-                Some((overwriting, Some(data))) => {
-                    len = Overwriting::around(Some(overwriting), mount.write_to_file(request, &data)).await?;
-                }
-                Some((mut overwriting, None)) => overwriting.drop_pages().await,
-                None => {}
-            }
+            let len = mount.finish_write(request, step, len).await?;
             drop(changing);
             mount.settle(id);
             Ok(len)
         };
-        Some(Either::Right(async move {
+        let outcome = async move {
             let len = caller.finish(rest, drop).await;
-            Writing::finish(writing.map(|writing| writing.ended_at(offset + len.unwrap_or(0) as u64)), len)
-                .await
-        }))
+            let end = offset + len.unwrap_or(0) as u64;
+            Writing::finish(writing.map(|writing| writing.ended_at(end)), len).await
+        };
+        WriteStart::Pending(outcome.right_future())
     }
 
-    /// Call this once a write is visible to reads. Returns the repair that is needed if a read may have raced
-    /// with it.
-    fn overtaken(&self, request: WriteRequest, data: &[u8]) -> Option<(Overwriting, Option<Bytes>)> {
-        let WriteRequest { id, offset, flags, path, is_write_back, caller, .. } = request;
+    /// Continues a write of `len` bytes at `step`. Returns how many bytes were written.
+    async fn finish_write(&self, request: WriteRequest, step: SlowStep, mut len: usize) -> Outcome<usize> {
+        let id = request.id;
+        let race = match step {
+            SlowStep::WriteUnbuffered(data) => {
+                len = self.write_ungathered(request, &data).await?;
+                self.find_read_race(request, &data[..len])
+            }
+            SlowStep::FlushFullBuffer(race) => {
+                self.open_file(id)?.send_gathered().await.inspect_err(|_| self.forget_contents(id))?;
+                race
+            }
+            SlowStep::Repair(race) => Some(race),
+        };
+        let Some(ReadRace { mut overwriting, rewrite }) = race else { return Ok(len) };
+        if let Some(data) = rewrite {
+            return Overwriting::around(Some(overwriting), self.write_to_file(request, &data)).await;
+        }
+        overwriting.drop_pages().await;
+        Ok(len)
+    }
+
+    /// Checks whether a read may have overtaken a write. Call this once the write is visible to reads.
+    fn find_read_race(&self, request: WriteRequest, data: &[u8]) -> Option<ReadRace> {
+        let WriteRequest { id, offset, path, is_write_back, caller, .. } = request;
         if path == WritePath::Direct || is_write_back {
             return None;
         }
         let (overwriting, must_repeat) = self.view.check_buffered(id, offset, data, caller.0)?;
         // Never repeat an append: its data would appear twice.
-        let repeats = must_repeat && flags & libc::O_APPEND == 0;
-        Some((overwriting, repeats.then(|| Bytes::copy_from_slice(data))))
+        let repeats = must_repeat && !request.appends();
+        Some(ReadRace { overwriting, rewrite: repeats.then(|| Bytes::copy_from_slice(data)) })
     }
 
     /// Tries to buffer a write without blocking the FUSE thread. Most sequential writes need nothing more.
-    fn gather(&self, id: FileId, offset: u64, data: &[u8], flags: i32) -> Gathered {
+    fn gather(&self, request: WriteRequest, data: &[u8]) -> Gathered {
+        let WriteRequest { id, offset, flags, has_right, .. } = request;
+        let must_invalidate = request.can_overwrite() && self.view.has_pages_from(id, offset);
+        if must_invalidate || !has_right && self.view.inodes().mode_without_set_ids(id).is_some() {
+            return Gathered::Not;
+        }
         let at_once = flags & (libc::O_APPEND | libc::O_SYNC | libc::O_DSYNC | libc::O_DIRECT) != 0;
         match self.open_file(id) {
             Ok(file)
@@ -127,17 +174,14 @@ impl Mount {
 
     /// Performs a write that could not be buffered. Invalidates overlapping pages, so that their write-back
     /// cannot undo it.
-    async fn write_ungathered(
-        &self,
-        request: WriteRequest,
-        data: &Bytes,
-        can_overwrite: bool,
-    ) -> Outcome<usize> {
+    async fn write_ungathered(&self, request: WriteRequest, data: &Bytes) -> Outcome<usize> {
         let WriteRequest { id, offset, has_right, .. } = request;
         self.clear_set_ids(id, has_right).await?;
         let range = offset..offset.saturating_add(data.len() as u64);
-        let overwriting =
-            can_overwrite.then(|| self.view.begin_overwrite(id, range, Some(data.clone()))).flatten();
+        let overwriting = request
+            .can_overwrite()
+            .then(|| self.view.begin_overwrite(id, range, Some(data.clone())))
+            .flatten();
         let written = Overwriting::around(overwriting, self.write_to_file(request, data)).await;
         if written != Ok(data.len()) {
             self.forget_contents(id);
@@ -158,7 +202,7 @@ impl Mount {
             self.pending.send_deferred(id).await;
             check_wanted()?;
         }
-        let appends = flags & libc::O_APPEND != 0;
+        let appends = request.appends();
         // A program retries a failed write, so it must not get the error of an earlier write. An append
         // always has its own result.
         let others = if appends { KnownErrors::ALL } else { file.known_errors() };
