@@ -25,6 +25,20 @@ impl From<Errno> for fuser::Errno {
     }
 }
 
+/// Whether a link or rename was refused because the file would have names under two quotas. Masters mark this
+/// case only by its text, since earlier clients could not decode a new code.
+fn crosses_quotas(refusal: &Refusal) -> bool {
+    *refusal == Refusal::of_separate_quotas()
+}
+
+impl Errno {
+    /// Logs the refusal behind this error number, which is all that a program sees.
+    pub fn caused_by(self, error: &Error) -> Errno {
+        tracing::debug!(%error, errno = self.0, "a request was refused");
+        self
+    }
+}
+
 impl From<Error> for Errno {
     fn from(error: Error) -> Errno {
         let Error::Refused(refusal) = &error else {
@@ -34,7 +48,7 @@ impl From<Error> for Errno {
             tracing::warn!(%error, "reported an I/O error to a program");
             return Errno::EIO;
         };
-        match refusal.code {
+        let errno = match refusal.code {
             Code::NotFound | Code::NotInTrash => Errno::ENOENT,
             Code::NoSuchFileId => Errno::ESTALE,
             Code::Exists => Errno::EEXIST,
@@ -42,8 +56,8 @@ impl From<Error> for Errno {
             Code::IsADirectory => Errno::EISDIR,
             Code::NotEmpty => Errno::ENOTEMPTY,
             Code::BadName | Code::BadArgument => Errno::EINVAL,
-            // Programs copy the file then.
-            Code::QuotaExceeded if *refusal == Refusal::of_separate_quotas() => Errno::EXDEV,
+            // `EXDEV` makes programs such as `mv` fall back to a copy.
+            Code::QuotaExceeded if crosses_quotas(refusal) => Errno::EXDEV,
             Code::QuotaExceeded => Errno::EDQUOT,
             Code::NotYours => Errno::EPERM,
             Code::NoRight => Errno::EACCES,
@@ -62,6 +76,7 @@ impl From<Error> for Errno {
                 tracing::warn!(%error, "reported an I/O error to a program");
                 Errno::EIO
             }
-        }
+        };
+        errno.caused_by(&error)
     }
 }

@@ -122,11 +122,13 @@ impl Mount {
             }
         }
         self.pending.check_outcome(place.0, &made);
-        if is_there(&made) {
+        if is_there(&made)
+            && let Err(error) = &made
+        {
             // Another program has created the file since the kernel looked. After `ESTALE` the kernel looks
             // again, and opens the existing file: it still has to check the permissions, and to truncate the
             // file if the program wants that.
-            return Err(Errno::ESTALE);
+            return Err(Errno::ESTALE.caused_by(error));
         }
         made.map_err(Errno::from)
     }

@@ -127,7 +127,7 @@ impl Mount {
         let linked = while_wanted(self.client.link(from, to)).await;
         self.pending.check_outcome(place.0, &linked);
         match linked {
-            Err(e) if e.code() == Some(Code::IsADirectory) => Err(Errno::EPERM),
+            Err(e) if e.code() == Some(Code::IsADirectory) => Err(Errno::EPERM.caused_by(&e)),
             Ok(known) => {
                 let attr = self.exact_stat(known, asked).await?.attr;
                 self.view.moved_names().record(&attr, place, None);
