@@ -8,12 +8,15 @@ pub(crate) mod identity;
 mod interrupts;
 pub(crate) mod isolation;
 mod process;
+pub(crate) mod procfs;
 pub(crate) mod unmounter;
 
 pub(crate) use errno::{Errno, Outcome};
 pub(crate) use interrupts::{Interrupts, interruptible};
 pub(crate) use process::{CallingProcess, check_wanted, while_wanted};
+use std::ffi::OsString;
 use std::io;
+use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
@@ -53,9 +56,12 @@ fn release() -> (u32, u32) {
 /// A line of `mountinfo`.
 pub struct MountEntry {
     /// The kernel reuses `id` and `device` after an unmount.
-    pub(crate) id: String,
+    pub id: String,
+    pub parent_id: String,
     pub(crate) device: String,
-    pub(crate) point: PathBuf,
+    /// The directory of the file system that appears at `point`. It differs from `/` only for a bind mount.
+    pub root: PathBuf,
+    pub point: PathBuf,
     /// The type of the file system: `fuse.cairn` for a cluster.
     pub kind: String,
     /// The mount source, as in the first column of fstab.
@@ -78,33 +84,37 @@ fn clusters_among(entries: Vec<MountEntry>) -> Vec<(PathBuf, String)> {
 
 /// All mounts that this process sees.
 pub(crate) fn mount_entries() -> io::Result<Vec<MountEntry>> {
-    Ok(entries_in(&String::from_utf8_lossy(&std::fs::read("/proc/self/mountinfo")?)))
+    Ok(parse_mountinfo(&std::fs::read("/proc/self/mountinfo")?))
 }
 
-fn entries_in(mounts: &str) -> Vec<MountEntry> {
-    let plain = |text: &str| {
-        let text = text.replace("\\040", " ").replace("\\011", "\t").replace("\\012", "\n");
-        text.replace("\\134", "\\")
-    };
-    // Each line: id, parent, device, root, mount point, options, ..., "-", type, source, options.
-    let entry = |line: &str| {
-        let (before, after) = line.split_once(" - ")?;
-        let field = |part: &str, n| part.split(' ').nth(n).map(plain);
-        let (id, device, point) = (field(before, 0)?, field(before, 2)?, field(before, 4)?.into());
-        let options = field(after, 2).unwrap_or_default();
-        let owner = options.split(',').find_map(|option| option.strip_prefix("user_id=")?.parse().ok());
-        let is_read_only = field(before, 5)?.starts_with("ro");
-        Some(MountEntry {
-            id,
-            device,
-            point,
-            kind: field(after, 0)?,
-            source: field(after, 1)?,
-            is_read_only,
-            owner,
-        })
-    };
-    mounts.lines().filter_map(entry).collect()
+pub fn parse_mountinfo(text: &[u8]) -> Vec<MountEntry> {
+    text.split(|byte| *byte == b'\n').filter_map(parse_mount_entry).collect()
+}
+
+fn parse_mount_entry(line: &[u8]) -> Option<MountEntry> {
+    let fields: Vec<&[u8]> = line.split(|byte| *byte == b' ').collect();
+    let [id, parent_id, device, root, point, options, ref rest @ ..] = fields[..] else { return None };
+    let separator = rest.iter().position(|field| *field == b"-")?;
+    let [_, kind, source, ref rest @ ..] = rest[separator..] else { return None };
+    let text = |field| unescape(field).to_string_lossy().into_owned();
+    let [id, parent_id, device, kind, source] = [id, parent_id, device, kind, source].map(text);
+    let [root, point] = [root, point].map(|field| PathBuf::from(unescape(field)));
+    let super_options = String::from_utf8_lossy(rest.first().copied().unwrap_or_default());
+    let owner = super_options.split(',').find_map(|option| option.strip_prefix("user_id=")?.parse().ok());
+    let is_read_only = options.starts_with(b"ro");
+    Some(MountEntry { id, parent_id, device, root, point, kind, source, is_read_only, owner })
+}
+
+/// Decodes a field of `mountinfo`, which has blanks and backslashes as a backslash with three octal digits.
+fn unescape(mut field: &[u8]) -> OsString {
+    let mut plain = vec![];
+    while let [first, rest @ ..] = field {
+        let digits = rest.get(..3).filter(|_| *first == b'\\');
+        let escaped = digits.and_then(|digits| u8::from_str_radix(str::from_utf8(digits).ok()?, 8).ok());
+        plain.push(escaped.unwrap_or(*first));
+        field = if escaped.is_some() { &rest[3..] } else { rest };
+    }
+    OsString::from_vec(plain)
 }
 
 /// The name of this mount in lists of locks: machine, keeper, directory.
@@ -125,8 +135,7 @@ pub(crate) fn read_ahead(point: &Path, kib: u32) -> io::Result<()> {
 /// call on the directory itself would be a request to this mount.
 pub fn fuse_mount_at(point: &Path) -> io::Result<Option<MountEntry>> {
     // Of several mounts on one directory, the last is on top.
-    let point = point.to_string_lossy();
-    let seen = mount_entries()?.into_iter().rfind(|entry| entry.point.as_os_str() == &*point);
+    let seen = mount_entries()?.into_iter().rfind(|entry| entry.point.as_os_str() == point.as_os_str());
     Ok(seen.filter(|entry| entry.kind.starts_with("fuse")))
 }
 
@@ -143,6 +152,9 @@ mod tests {
         let mounts = "22 1 254:0 / / rw,relatime shared:1 - ext4 /dev/vda rw\n\
             30 22 0:40 / /mnt/a\\040b rw,nosuid - fuse.cairn /home/me/my\\040data rw,user_id=0\n\
             31 22 0:41 / /mnt/s rw,nosuid - fuse.sshfs host: rw\n";
-        assert_eq!(clusters_among(entries_in(mounts)), [("/mnt/a b".into(), "/home/me/my data".into())]);
+        assert_eq!(
+            clusters_among(parse_mountinfo(mounts.as_bytes())),
+            [("/mnt/a b".into(), "/home/me/my data".into())]
+        );
     }
 }

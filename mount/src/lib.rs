@@ -74,7 +74,7 @@ pub use keeper::control::KeeperConnection;
 pub use keeper::custody::{Connection, Custody, Departure, Wish};
 pub use keeper::{Plan, keep_in_custody};
 pub use kernel::identity::Identity;
-pub use kernel::{MountEntry, fuse_mount_at, is_mounted, mounts};
+pub use kernel::{MountEntry, fuse_mount_at, is_mounted, mounts, parse_mountinfo};
 pub use link::{Link, Message};
 pub use worker::Worker;
 

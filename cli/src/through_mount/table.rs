@@ -1,14 +1,12 @@
 //! The mounts that this process sees, and which of them show a cluster.
 
-use mount::Identity;
+use mount::{Identity, MountEntry};
 use rustix::io::Errno;
-use std::ffi::OsString;
 use std::fs::File;
 use std::io;
-use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
-/// The types of file systems begin like this if a look at them can wait for a server, or makes the kernel mount one.
+/// Prefixes of the file system types whose access can block on a server, or trigger an automount.
 const REMOTE: [&str; 6] = ["autofs", "nfs", "cifs", "smb", "ceph", "fuse"];
 /// The source of a mount that does not name its cluster there.
 const NO_SOURCE: &str = "cairn";
@@ -26,20 +24,13 @@ pub struct Mount {
 }
 
 impl Mount {
-    fn parse(line: &[u8]) -> Option<Mount> {
-        let fields: Vec<&[u8]> = line.split(|b| *b == b' ').collect();
-        let [id, parent, _, bound, point, ref rest @ ..] = fields[..] else { return None };
-        let [_, kind, source, ..] = rest[rest.iter().position(|field| *field == b"-")?..] else {
-            return None;
-        };
-        let text = |field| unescape(field).to_string_lossy().into_owned();
-        let (bound, point) = (unescape(bound).into(), unescape(point).into());
-        let [id, parent, kind, source] = [id, parent, kind, source].map(text);
-        Some(Mount { id, parent, bound, point, kind, source })
+    fn new(entry: MountEntry) -> Mount {
+        let MountEntry { id, parent_id, root, point, kind, source, .. } = entry;
+        Mount { id, parent: parent_id, bound: root, point, kind, source }
     }
 
     fn is_cluster(&self) -> bool {
-        // Early builds and old kernels show no subtype. Then the source tells: `mount.cairn` names the cluster there.
+        // Early builds and old kernels show no subtype. Then check the source: `mount.cairn` names the cluster there.
         let names_cluster = || {
             let cluster = self.named_cluster();
             let is_address =
@@ -76,18 +67,6 @@ impl Mount {
     }
 }
 
-/// The kernel writes blanks and backslashes as a backslash with three octal digits.
-fn unescape(mut field: &[u8]) -> OsString {
-    let mut plain = vec![];
-    while let [first, rest @ ..] = field {
-        let digits = rest.get(..3).filter(|_| *first == b'\\');
-        let escaped = digits.and_then(|digits| u8::from_str_radix(str::from_utf8(digits).ok()?, 8).ok());
-        plain.push(escaped.unwrap_or(*first));
-        field = if escaped.is_some() { &rest[3..] } else { rest };
-    }
-    OsString::from_vec(plain)
-}
-
 /// All mounts. Its methods take paths without symbolic links, and access none of the mounted file systems.
 pub struct Table(Vec<Mount>);
 
@@ -97,7 +76,7 @@ impl Table {
     }
 
     pub fn parse(text: &[u8]) -> Table {
-        Table(text.split(|b| *b == b'\n').filter_map(Mount::parse).collect())
+        Table(mount::parse_mountinfo(text).into_iter().map(Mount::new).collect())
     }
 
     pub fn has_clusters(&self) -> bool {

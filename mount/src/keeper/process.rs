@@ -1,6 +1,7 @@
 //! A worker, as its keeper sees it.
 
 use super::environment::Changes;
+use crate::kernel::procfs::{ProcessStat, field, has_state};
 use crate::link::{self, Link, Message};
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -134,7 +135,7 @@ impl WorkerProcess {
     /// Whether a signal such as `SIGSTOP` has stopped the worker.
     pub fn is_stopped(&self) -> bool {
         let status = self.proc.as_ref().and_then(|proc| fs::read_to_string(format!("{proc}/status")).ok());
-        status.is_some_and(|status| field(&status, "State:").is_some_and(|state| state.starts_with('T')))
+        status.is_some_and(|status| has_state(&status, &['T']))
     }
 
     pub fn on_serving(&mut self) {
@@ -190,10 +191,9 @@ impl ForeignWorker {
     }
 }
 
-/// Field 22 of `stat`. Field 2 is the name in parentheses, which can contain anything.
 fn start_time(proc: &str) -> Option<u64> {
     let stat = fs::read(format!("{proc}/stat")).ok()?;
-    String::from_utf8_lossy(&stat).rsplit_once(") ")?.1.split(' ').nth(22 - 3)?.parse().ok()
+    Some(ProcessStat::parse(&String::from_utf8_lossy(&stat))?.started)
 }
 
 fn directory_in_proc(child: &Child) -> Option<String> {
@@ -201,24 +201,17 @@ fn directory_in_proc(child: &Child) -> Option<String> {
     use std::os::fd::AsRawFd;
     let handle = pidfd_open(Pid::from_child(child), PidfdFlags::empty()).ok()?;
     let facts = fs::read_to_string(format!("/proc/self/fdinfo/{}", handle.as_raw_fd())).ok()?;
-    Some(format!("/proc/{}", field(&facts, "Pid:")?))
-}
-
-fn field<'a>(facts: &'a str, name: &str) -> Option<&'a str> {
-    facts.lines().find_map(|line| line.strip_prefix(name)).map(str::trim)
+    Some(format!("/proc/{}", field(&facts, "Pid")?))
 }
 
 /// Whether a process has died, and its remaining threads all wait within the kernel. They never run the program again.
 fn is_stuck(proc: &str) -> bool {
     let status = |directory: &Path| fs::read_to_string(directory.join("status")).unwrap_or_default();
-    let is_in = |status: &str, states: &[char]| {
-        field(status, "State:").is_some_and(|state| state.starts_with(states))
-    };
     let main = status(proc.as_ref());
     // After a panic, the threads wait for each other before any of them ends.
-    if !is_in(&main, &['Z']) && field(&main, "CoreDumping:") != Some("1") {
+    if !has_state(&main, &['Z']) && field(&main, "CoreDumping") != Some("1") {
         return false;
     }
     let mut threads = fs::read_dir(format!("{proc}/task")).into_iter().flatten().flatten();
-    !threads.any(|thread| is_in(&status(&thread.path()), &['R', 'S', 'T', 't']))
+    !threads.any(|thread| has_state(&status(&thread.path()), &['R', 'S', 'T', 't']))
 }

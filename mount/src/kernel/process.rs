@@ -2,6 +2,7 @@
 //! system call it is in. The mount reads both from `/proc`, if the program is visible there.
 
 use crate::kernel::errno::{Errno, Outcome};
+use crate::kernel::procfs;
 use std::future::{Future, pending};
 use std::path::Path;
 use std::pin::Pin;
@@ -91,7 +92,7 @@ impl CallingProcess {
     pub async fn is_in(self, group: u32) -> bool {
         let status =
             tokio::task::spawn_blocking(move || self.look("status")).await.ok().flatten().unwrap_or_default();
-        let groups = status.lines().find_map(|line| line.strip_prefix("Groups:")).unwrap_or("");
+        let groups = procfs::field(&status, "Groups").unwrap_or("");
         groups.split_whitespace().any(|its| its.parse() == Ok(group))
     }
 
@@ -238,14 +239,12 @@ struct Signals {
 
 impl Signals {
     fn of(status: &str) -> Signals {
-        let set = |name: &str| {
-            let line = status.lines().find_map(|line| line.strip_prefix(name));
-            line.and_then(|set| u64::from_str_radix(set.trim_start_matches(':').trim(), 16).ok()).unwrap_or(0)
-        };
+        let set =
+            |name| procfs::field(status, name).map_or(0, |set| u64::from_str_radix(set, 16).unwrap_or(0));
         Signals {
             pending: (set("SigPnd") | set("ShdPnd")) & !set("SigBlk") & !set("SigIgn"),
             handled: set("SigCgt"),
-            exits: !status.lines().any(|line| line.starts_with("VmSize:")),
+            exits: procfs::is_exiting(status),
         }
     }
 

@@ -2,6 +2,7 @@
 //! the others go on as if its writes were there. They would read the old data, and build new changes on it.
 
 use crate::kernel::CallingProcess;
+use crate::kernel::procfs::{self, ProcessStat};
 use std::time::Duration;
 
 /// Flags of a process in `/proc/PID/stat`: `PF_FORKNOEXEC` and `PF_SIGNALED`.
@@ -29,31 +30,8 @@ pub enum Closer {
     EndedIn(Server),
 }
 
-/// What `/proc/PID/stat` says of a process.
-struct Stat {
-    name: String,
-    is_dead: bool,
-    parent: u32,
-    flags: u64,
-    started: u64,
-    is_thread: bool,
-}
-
-impl Stat {
-    fn of(pid: u32) -> Option<Stat> {
-        let line = CallingProcess(pid).look("stat")?;
-        // Field 2 is the name in parentheses, which can contain anything.
-        let (name, rest) = line.split_once(" (")?.1.rsplit_once(") ")?;
-        let field = |number: usize| rest.split(' ').nth(number - 3);
-        Some(Stat {
-            name: name.into(),
-            is_dead: matches!(field(3)?, "Z" | "X"),
-            parent: field(4)?.parse().ok()?,
-            flags: field(9)?.parse().ok()?,
-            started: field(22)?.parse().ok()?,
-            is_thread: field(38)? == "-1",
-        })
-    }
+fn stat_of(pid: u32) -> Option<ProcessStat> {
+    ProcessStat::parse(&CallingProcess(pid).look("stat")?)
 }
 
 async fn look<T: Send + 'static>(how: impl FnOnce() -> T + Send + 'static) -> Option<T> {
@@ -63,10 +41,9 @@ async fn look<T: Send + 'static>(how: impl FnOnce() -> T + Send + 'static) -> Op
 impl Closer {
     /// Inspects the caller in `/proc`. Call this before replying, while the process still waits.
     pub async fn of(caller: CallingProcess) -> Closer {
-        // An exiting process frees its memory before it closes its files. `stat` is not readable while `exec`
-        // closes files.
+        // Read `status` first: `stat` is not readable while `exec` closes files.
         let find = move || match caller.look("status") {
-            Some(status) if status.lines().any(|line| line.starts_with("VmSize:")) => Closer::Running,
+            Some(status) if !procfs::is_exiting(&status) => Closer::Running,
             _ => Server::of(caller.0).map_or(Closer::Ended, Closer::EndedIn),
         };
         look(find).await.unwrap_or(Closer::Ended)
@@ -76,9 +53,10 @@ impl Closer {
 impl Server {
     /// The parent of a process that exits by itself, if both run the same program.
     fn of(pid: u32) -> Option<Server> {
-        let is_forked = |stat: &Stat| !stat.is_thread && stat.flags & (IS_FORKED | IS_KILLED) == IS_FORKED;
-        let child = Stat::of(pid).filter(is_forked)?;
-        let parent = Stat::of(child.parent).filter(|parent| parent.name == child.name)?;
+        let is_forked =
+            |stat: &ProcessStat| !stat.is_thread && stat.flags & (IS_FORKED | IS_KILLED) == IS_FORKED;
+        let child = stat_of(pid).filter(is_forked)?;
+        let parent = stat_of(child.parent).filter(|parent| parent.name == child.name)?;
         Some(Server { pid: child.parent, started: parent.started })
     }
 
@@ -96,7 +74,7 @@ impl Server {
 
     pub async fn runs(self) -> bool {
         let runs =
-            move || Stat::of(self.pid).is_some_and(|stat| stat.started == self.started && !stat.is_dead);
+            move || stat_of(self.pid).is_some_and(|stat| stat.started == self.started && !stat.is_dead);
         look(runs).await.unwrap_or(true)
     }
 }

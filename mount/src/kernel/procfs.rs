@@ -1,0 +1,43 @@
+//! Parses the state of a process from `/proc/PID/stat` and `/proc/PID/status`.
+
+/// The fields of `/proc/PID/stat` that the mount uses.
+pub struct ProcessStat {
+    pub name: String,
+    pub is_dead: bool,
+    pub parent: u32,
+    pub flags: u64,
+    /// The start time, in clock ticks since boot.
+    pub started: u64,
+    pub is_thread: bool,
+}
+
+impl ProcessStat {
+    pub fn parse(line: &str) -> Option<ProcessStat> {
+        // Field 2 is the name in parentheses, which can contain anything.
+        let (name, rest) = line.split_once(" (")?.1.rsplit_once(") ")?;
+        let field = |number: usize| rest.split(' ').nth(number - 3);
+        Some(ProcessStat {
+            name: name.into(),
+            is_dead: matches!(field(3)?, "Z" | "X"),
+            parent: field(4)?.parse().ok()?,
+            flags: field(9)?.parse().ok()?,
+            started: field(22)?.parse().ok()?,
+            is_thread: field(38)? == "-1",
+        })
+    }
+}
+
+/// The value in the line `name: value` of a file such as `status` or `fdinfo`.
+pub fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+    text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).map(str::trim)
+}
+
+/// Whether `status` shows one of these state letters, such as `Z` for a zombie.
+pub fn has_state(status: &str, states: &[char]) -> bool {
+    field(status, "State").is_some_and(|state| state.starts_with(states))
+}
+
+/// Whether the process has freed its memory, which an exit does before it closes the files.
+pub fn is_exiting(status: &str) -> bool {
+    field(status, "VmSize").is_none()
+}
