@@ -5,12 +5,12 @@ use kube::{Client, Config};
 use std::time::Duration;
 
 /// A request fails when its connection has been silent for this long. An API server that has lost its power closes nothing.
-pub const SILENT_MAX: Duration = Duration::from_secs(15);
+pub const IO_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Connects to the API server with this pod's service account.
 pub async fn connect() -> anyhow::Result<Client> {
     let mut config = Config::infer().await.context("find the API server")?;
-    let limit = Some(SILENT_MAX);
+    let limit = Some(IO_TIMEOUT);
     (config.connect_timeout, config.read_timeout, config.write_timeout) = (limit, limit, limit);
     // Otherwise the idle time before a request would count towards its read timeout.
     config.reset_reader_on_write = true;

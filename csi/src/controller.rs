@@ -32,9 +32,9 @@ mod volume;
 use anyhow::Context as _;
 use cluster::Cluster;
 use common::wire::path::Route;
-use condition::{Condition, Figures};
+use condition::{Health, LoopStats};
 use kubernetes::Kubernetes;
-use objects::{News, Objects};
+use objects::{Objects, WatchEvent};
 use rounds::Rounds;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -45,12 +45,12 @@ use tokio::sync::{mpsc, watch};
 
 /// Poll interval for the state that no watch covers: the controller's own Secret, and the cluster's
 /// certificate authorities and masters.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const HTTP_PORT: u16 = 7200;
 /// Minimum pause between two reconciliation rounds.
-const ROUNDS_APART: Duration = Duration::from_millis(100);
+const ROUND_PAUSE_MIN: Duration = Duration::from_millis(100);
 /// Maximum pause between two rounds. No watch reports the deletion of a snapshot.
-const ROUND_EVERY: Duration = Duration::from_secs(60);
+const ROUND_PAUSE_MAX: Duration = Duration::from_secs(60);
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -99,7 +99,7 @@ struct Context {
 }
 
 pub async fn run(args: Args) -> anyhow::Result<()> {
-    let condition = Condition::new();
+    let condition = Health::new();
     if let Some(address) = args.http {
         condition.clone().serve(SocketAddr::new(address, HTTP_PORT)).context("serve HTTP")?;
     }
@@ -110,16 +110,16 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
         &kubernetes.cluster_uid().await?,
         args.guard_claims,
     ));
-    let ((tell, mut news), current) = (mpsc::unbounded_channel(), watch::Sender::new(None));
+    let ((sender, mut events), current) = (mpsc::unbounded_channel(), watch::Sender::new(None));
     if let Some(path) = &args.socket {
         service::listen(path, &args.driver, current.subscribe())?;
     }
-    kubernetes.watch(&tell, args.guard_claims);
+    kubernetes.watch(&sender, args.guard_claims);
     tokio::spawn(follow_cluster(
         args.secret.clone(),
         kubernetes.clone(),
         current.clone(),
-        tell,
+        sender,
         condition.clone(),
     ));
     if let Some(servers) = args.servers {
@@ -129,13 +129,17 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     let (mut rounds, mut due) = (Rounds::new(args.secret), Instant::now());
     loop {
         tokio::select! {
-            Some(first) = news.recv() => objects.on_news(first),
-            () = tasks.call_for_round() => due = Instant::now(),
+            Some(first) = events.recv() => objects.on_event(first),
+            () = tasks.wait_for_trigger() => due = Instant::now(),
             () = tokio::time::sleep_until(due.into()), if objects.is_complete() => {}
         }
-        std::iter::from_fn(|| news.try_recv().ok()).for_each(|more| objects.on_news(more));
+        std::iter::from_fn(|| events.try_recv().ok()).for_each(|more| objects.on_event(more));
         let has_lists = objects.is_complete();
-        condition.on_turn(Figures { has_lists, volumes: objects.volume_count(), failing: tasks.failing() });
+        condition.on_iteration(LoopStats {
+            has_lists,
+            volumes: objects.volume_count(),
+            failing: tasks.failing(),
+        });
         if !has_lists || Instant::now() < due && !objects.has_changes() {
             continue;
         }
@@ -144,18 +148,18 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
         if let Some(cluster) = cluster {
             let context = Context { kubernetes: kubernetes.clone(), cluster, layout: layout.clone() };
             let Err(error) = rounds.run(&context, &mut objects, &mut tasks).await else {
-                due = Instant::now() + ROUND_EVERY;
-                tokio::time::sleep(ROUNDS_APART).await;
+                due = Instant::now() + ROUND_PAUSE_MAX;
+                tokio::time::sleep(ROUND_PAUSE_MIN).await;
                 continue;
             };
             tracing::warn!(error = format!("{error:#}"), "cannot see what is to be done; trying again");
         }
         due = Instant::now();
         // The first contact with the masters takes a moment, which is no reason for a warning.
-        if tokio::time::timeout(LOOK_EVERY, next.changed()).await.is_err()
+        if tokio::time::timeout(POLL_INTERVAL, next.changed()).await.is_err()
             && let Err(why) = condition.ready()
         {
-            rounds.explain(&why, &kubernetes, &layout, &mut objects).await;
+            rounds.report_outage(&why, &kubernetes, &layout, &mut objects).await;
         }
     }
 }
@@ -164,23 +168,23 @@ async fn follow_cluster(
     secret: String,
     kubernetes: Arc<Kubernetes>,
     current: watch::Sender<Option<Arc<Cluster>>>,
-    tell: mpsc::UnboundedSender<News>,
-    condition: Condition,
+    sender: mpsc::UnboundedSender<WatchEvent>,
+    condition: Health,
 ) {
     loop {
         let known = current.borrow().clone();
         let refreshed = Cluster::refresh(known.as_deref(), &kubernetes, &secret).await;
-        let trouble = refreshed.as_ref().err().map(|error| format!("{error:#}"));
-        if condition.set_trouble(trouble.clone())
-            && let Some(error) = trouble
+        let connection_error = refreshed.as_ref().err().map(|error| format!("{error:#}"));
+        if condition.set_connection_error(connection_error.clone())
+            && let Some(error) = connection_error
         {
             tracing::warn!(error, "cannot use the cluster; trying again");
         }
         if let Ok(Some(cluster)) = refreshed {
             current.send_replace(Some(Arc::new(cluster)));
             // The receiver lives as long as the process.
-            let _ = tell.send(News::Cluster);
+            let _ = sender.send(WatchEvent::Cluster);
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -8,7 +8,7 @@
 //! | `PUT` with a connection | Hold this. The caller keeps the socket open, and resends to the next `hold` when it closes |
 //! | `GET` | The answer is `PUT` with the connection. Without one, the socket is closed |
 
-use crate::pulse::Pulse;
+use crate::pulse::Heartbeat;
 use crate::records::{Lock, Record, Records};
 use anyhow::Context;
 use mount::{Connection, Link, Message};
@@ -26,11 +26,11 @@ const PUT: u8 = b'P';
 const GET: u8 = b'G';
 const SOCKET: &str = "hold.sock";
 /// Send and receive timeout on both ends of the socket.
-const PATIENCE: Duration = Duration::from_secs(1);
-const LOOK_EVERY: Timespec = Timespec { tv_sec: 0, tv_nsec: 250_000_000 };
+const SOCKET_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 250_000_000 };
 /// After a mount has had no keeper for this long, its workers are dead, and their requests are requeued.
 const RESEND_AFTER: Duration = Duration::from_secs(1);
-const CALLERS_MAX: i32 = 1024;
+const LISTEN_BACKLOG: i32 = 1024;
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -51,7 +51,7 @@ pub async fn run(args: Args, terminated: impl Future<Output = ()> + Send + 'stat
     served.await?.with_context(|| format!("serve in {shown}"))
 }
 
-struct Held {
+struct HeldMount {
     record: Record,
     connection: Connection,
     _held: Option<Lock>,
@@ -60,9 +60,9 @@ struct Held {
     is_resent: bool,
 }
 
-impl Held {
-    fn new(record: Record, connection: Connection, depositor: Option<Link>) -> Held {
-        Held {
+impl HeldMount {
+    fn new(record: Record, connection: Connection, depositor: Option<Link>) -> HeldMount {
+        HeldMount {
             _held: record.hold(),
             record,
             connection,
@@ -74,11 +74,11 @@ impl Held {
 
     /// While the mount has no keeper, requeues its requests, and finally ends it. Returns whether to keep the
     /// connection.
-    fn tend(&mut self, give_up_after: Duration) -> bool {
+    fn supervise(&mut self, give_up_after: Duration) -> bool {
         if self.connection.has_ended() || self.record.has_ended() {
             return false;
         }
-        let Some(_vacant) = self.record.keep_vacant() else {
+        let Some(_vacant) = self.record.block_owners() else {
             (self.vacant_since, self.is_resent) = (None, false);
             return true;
         };
@@ -95,12 +95,12 @@ impl Held {
 }
 
 fn serve(args: &Args, is_terminated: impl Fn() -> bool) -> io::Result<()> {
-    let mut pulse = Pulse::new(args.ready_file.clone());
+    let mut pulse = Heartbeat::new(args.ready_file.clone());
     let (records, hold, mut held) = (Records::open(&args.state)?, Hold::new(&args.state), BTreeMap::new());
     for record in records.all()? {
         held.extend(
             hold.get(&record)
-                .map(|connection| (record.key().to_owned(), Held::new(record, connection, None))),
+                .map(|connection| (record.key().to_owned(), HeldMount::new(record, connection, None))),
         );
     }
     let (mut listener, mut own) = (hold.listen()?, hold.inode());
@@ -114,14 +114,14 @@ fn serve(args: &Args, is_terminated: impl Fn() -> bool) -> io::Result<()> {
         {
             (listener, own) = (hold.listen()?, hold.inode());
         }
-        if poll(&mut [PollFd::new(&listener, PollFlags::IN)], Some(&LOOK_EVERY)) == Ok(1)
+        if poll(&mut [PollFd::new(&listener, PollFlags::IN)], Some(&POLL_INTERVAL)) == Ok(1)
             && let Err(error) = answer(&listener, &records, &mut held)
         {
             tracing::warn!(%error, "cannot answer a caller");
-            std::thread::sleep(PATIENCE);
+            std::thread::sleep(SOCKET_TIMEOUT);
         }
-        let useless = held.extract_if(.., |_, held| !held.tend(Duration::from_secs(args.give_up_after)));
-        for (_, Held { record, connection, .. }) in useless {
+        let useless = held.extract_if(.., |_, held| !held.supervise(Duration::from_secs(args.give_up_after)));
+        for (_, HeldMount { record, connection, .. }) in useless {
             // If the mount has a keeper, that keeper fails the waiting requests.
             if !record.is_owned()
                 && let Err(error) = connection.abandon()
@@ -133,15 +133,15 @@ fn serve(args: &Args, is_terminated: impl Fn() -> bool) -> io::Result<()> {
     Ok(())
 }
 
-fn answer(listener: &OwnedFd, records: &Records, held: &mut BTreeMap<String, Held>) -> io::Result<()> {
+fn answer(listener: &OwnedFd, records: &Records, held: &mut BTreeMap<String, HeldMount>) -> io::Result<()> {
     let caller = rustix::net::accept_with(listener, SocketFlags::CLOEXEC)?;
-    set_socket_timeout(&caller, Timeout::Recv, Some(PATIENCE))?;
+    set_socket_timeout(&caller, Timeout::Recv, Some(SOCKET_TIMEOUT))?;
     let link = Link::from(caller);
     let Some(Message { code, text: key, files }) = link.receive() else { return Ok(()) };
     match (code, records.get(&key), connection_of(files), held.get(&key)) {
         (PUT, Some(record), Some(connection), _) => {
             tracing::info!(mount = key, "holding");
-            held.insert(key, Held::new(record, connection, Some(link)));
+            held.insert(key, HeldMount::new(record, connection, Some(link)));
         }
         // The caller may have given up.
         (GET, _, _, Some(held)) => drop(link.send(PUT, &key, &held.connection.descriptors())),
@@ -157,7 +157,7 @@ fn connection_of(files: Vec<OwnedFd>) -> Option<Connection> {
 fn socket() -> io::Result<OwnedFd> {
     let socket =
         rustix::net::socket_with(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
-    set_socket_timeout(&socket, Timeout::Send, Some(PATIENCE))?;
+    set_socket_timeout(&socket, Timeout::Send, Some(SOCKET_TIMEOUT))?;
     Ok(socket)
 }
 
@@ -178,13 +178,13 @@ impl Hold {
     fn listen(&self) -> io::Result<OwnedFd> {
         let (listener, new) = (socket()?, self.0.with_extension(format!("{:08x}", rand::random::<u32>())));
         rustix::net::bind(&listener, &SocketAddrUnix::new(&new)?)?;
-        rustix::net::listen(&listener, CALLERS_MAX)?;
+        rustix::net::listen(&listener, LISTEN_BACKLOG)?;
         std::fs::rename(new, &self.0).map(|()| listener)
     }
 
     fn connect(&self) -> io::Result<Link> {
         let socket = socket()?;
-        set_socket_timeout(&socket, Timeout::Recv, Some(PATIENCE))?;
+        set_socket_timeout(&socket, Timeout::Recv, Some(SOCKET_TIMEOUT))?;
         rustix::net::connect(&socket, &SocketAddrUnix::new(&self.0)?)?;
         Ok(socket.into())
     }
@@ -198,14 +198,14 @@ impl Hold {
 }
 
 /// A connection that is sent to this node's `hold` process, and again to each successor.
-pub struct Deposit {
+pub struct HeldCopy {
     connection: Connection,
     link: Option<Link>,
 }
 
-impl Deposit {
-    pub fn new(connection: Connection) -> Deposit {
-        Deposit { connection, link: None }
+impl HeldCopy {
+    pub fn new(connection: Connection) -> HeldCopy {
+        HeldCopy { connection, link: None }
     }
 
     /// Sends the connection to the current `hold` process, unless that process already has it.

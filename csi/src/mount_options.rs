@@ -57,7 +57,7 @@ impl MountOptions {
         self.0.iter().rfind(|word| ["ro", "rw"].contains(&word.as_str())).is_some_and(|word| word == "ro")
     }
 
-    pub fn forbids_programs(&self) -> bool {
+    pub fn is_noexec(&self) -> bool {
         self.0.iter().rfind(|word| word.ends_with("exec")).is_some_and(|word| word == "noexec")
     }
 
@@ -84,7 +84,7 @@ mod tests {
     fn only_listed_options_reach_a_worker() {
         let options = parse("rw,wait=70,noexec,ro").unwrap();
         assert_eq!(options.for_worker(), "rw,wait=70,noexec,ro,allow_other,nosuid,nodev");
-        assert!(options.is_read_only() && options.forbids_programs() && options.wait_seconds() == 70);
+        assert!(options.is_read_only() && options.is_noexec() && options.wait_seconds() == 70);
         for wrong in [
             "suid",
             "dev",

@@ -15,7 +15,7 @@ mod staging;
 mod statistics;
 
 use crate::hold::Hold;
-use crate::pulse::Pulse;
+use crate::pulse::Heartbeat;
 use crate::records::Records;
 use anyhow::Context;
 use keepers::Keepers;
@@ -28,10 +28,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::block_in_place;
 
-const LOOK_EVERY: Duration = Duration::from_millis(100);
-const AGAIN: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// After SIGTERM, the mounts are served for this long, so that a successor can take them over without a pause.
-const SUCCESSOR_WITHIN: Duration = Duration::from_secs(30);
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -53,14 +53,14 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, terminated: impl Future<Output = ()>) -> anyhow::Result<()> {
-    let mut pulse = Pulse::new(args.ready_file);
+    let mut pulse = Heartbeat::new(args.ready_file);
     let records = Records::open(&args.state).with_context(|| format!("use {}", args.state.display()))?;
     let keepers = Keepers::new(records.clone(), Hold::new(&args.state))?;
     let staging = Arc::new(Staging::new(records, keepers.clone()));
     let service = NodeService::new(args.driver.clone(), args.node, staging.clone());
     let mut sockets = Sockets::new(&args.kubelet, &args.driver, Arc::new(service))?;
     let presence = Presence::announce(&args.state)?;
-    let mut take_over = async |pulse: &mut Pulse| {
+    let mut take_over = async |pulse: &mut Heartbeat| {
         let is_newest = presence.is_newest()?;
         keepers.set_inheriting(is_newest);
         if !is_newest {
@@ -81,17 +81,17 @@ pub async fn run(args: Args, terminated: impl Future<Output = ()>) -> anyhow::Re
         let error = take_over(&mut pulse).await.err().map(|error| format!("{error:#}"));
         error.iter().for_each(|error| tracing::error!("{error}; trying again"));
         pulse.beat(error.as_deref().unwrap_or_default());
-        pause = if error.is_none() { LOOK_EVERY } else { AGAIN };
+        pause = if error.is_none() { POLL_INTERVAL } else { RETRY_DELAY };
     }
 
     drop(presence);
     keepers.set_inheriting(false);
     let began = Instant::now();
     while !keepers.is_empty() {
-        if began.elapsed() >= SUCCESSOR_WITHIN {
-            keepers.leave_all();
+        if began.elapsed() >= SUCCESSOR_TIMEOUT {
+            keepers.hand_over_all();
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     sockets.release();
     Ok(())

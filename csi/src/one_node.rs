@@ -35,7 +35,7 @@ impl Assignment {
     }
 
     /// The reason why a pod on this node may not use the volume yet, if any.
-    pub fn objection(&self, node: &str, only_reads: bool) -> Option<String> {
+    pub fn reason_to_wait(&self, node: &str, only_reads: bool) -> Option<String> {
         let other = &self.node;
         match self.is_open && other == node || self.admits_readers && only_reads {
             true => None,
@@ -60,7 +60,7 @@ mod tests {
         let admits = |text: &str| {
             let assignment = Assignment::parse(text.as_bytes());
             [("a", false), ("b", false), ("b", true)]
-                .map(|(node, reads)| assignment.objection(node, reads).is_none())
+                .map(|(node, reads)| assignment.reason_to_wait(node, reads).is_none())
         };
         assert_eq!(admits(r#"{"node":"a","is_open":true,"admits_readers":false}"#), [true, false, false]);
         assert_eq!(admits(r#"{"node":"a","is_open":false,"admits_readers":true}"#), [false, false, true]);

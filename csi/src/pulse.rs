@@ -10,17 +10,17 @@ use std::time::{Duration, Instant};
 const BEAT_EVERY: Duration = Duration::from_secs(5);
 
 /// The writer of the heartbeat file.
-pub struct Pulse {
+pub struct Heartbeat {
     path: PathBuf,
     /// When the file was last written, and its text.
     last: Option<(Instant, String)>,
 }
 
-impl Pulse {
-    pub fn new(path: PathBuf) -> Pulse {
+impl Heartbeat {
+    pub fn new(path: PathBuf) -> Heartbeat {
         // An earlier container of this pod may have left the file.
         let _ = std::fs::remove_file(&path);
-        Pulse { path, last: None }
+        Heartbeat { path, last: None }
     }
 
     /// Creates the heartbeat file, which signals that the process has started.
@@ -77,7 +77,7 @@ mod tests {
         let file = dir.path().join("ready");
         let passes =
             || [false, true].map(|ready| Probe { file: file.clone(), within: 600, ready }.check().is_ok());
-        let mut pulse = Pulse::new(file.clone());
+        let mut pulse = Heartbeat::new(file.clone());
         pulse.beat("");
         assert_eq!(passes(), [false, false]);
         pulse.start().unwrap();

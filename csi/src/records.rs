@@ -134,16 +134,16 @@ impl Record {
     }
 
     /// Prevents any keeper from becoming the owner. `None` if the mount has an owner.
-    pub fn keep_vacant(&self) -> Option<Lock> {
+    pub fn block_owners(&self) -> Option<Lock> {
         Lock::shared(&self.dir.join(OWNER))
     }
 
-    pub fn want(&self) -> Option<Lock> {
+    pub fn request_takeover(&self) -> Option<Lock> {
         Lock::shared(&self.dir.join(WANTED))
     }
 
     /// Whether another keeper is ready to take over. Only the owner may call this.
-    pub fn is_wanted(&self) -> bool {
+    pub fn is_takeover_requested(&self) -> bool {
         self.is_shared(WANTED)
     }
 
@@ -154,7 +154,7 @@ impl Record {
 
     /// Whether no living process has the connection. A keeper locks `held` before it becomes the owner.
     pub fn is_lost(&self) -> bool {
-        self.keep_vacant().is_some_and(|_vacant| !self.is_shared(HELD))
+        self.block_owners().is_some_and(|_vacant| !self.is_shared(HELD))
     }
 
     fn is_shared(&self, name: &str) -> bool {
@@ -203,9 +203,9 @@ impl Record {
     }
 
     /// Removes the record if it is retired and has no owner.
-    pub fn collect(&self) {
+    pub fn remove_if_retired(&self) {
         if self.is_retired()
-            && let Some(_vacant) = self.keep_vacant()
+            && let Some(_vacant) = self.block_owners()
         {
             // Rename first, so that no process sees a half-deleted record. If this fails, the next call
             // retries.
@@ -227,22 +227,22 @@ mod tests {
             Settings { volume: "v".into(), point: "/p".into(), root: None, options: MountOptions::default() };
         let (record, owner) = records.add(&settings, "secret").unwrap();
         assert_eq!(records.at(Path::new("/p")).unwrap()[0].1, settings);
-        assert!(record.is_owned() && record.own().is_none() && record.keep_vacant().is_none());
+        assert!(record.is_owned() && record.own().is_none() && record.block_owners().is_none());
 
-        let wish = record.want().unwrap();
-        assert!(record.is_wanted());
+        let wish = record.request_takeover().unwrap();
+        assert!(record.is_takeover_requested());
         drop(wish);
-        assert!(!record.is_wanted(), "a successor that has died wants nothing");
+        assert!(!record.is_takeover_requested(), "a successor that has died wants nothing");
 
         record.retire().unwrap();
-        record.collect();
+        record.remove_if_retired();
         assert!(!record.has_ended(), "its keeper is still saving");
         let copy = record.hold();
         drop(owner);
         assert!(!record.is_lost());
         drop(copy);
         assert!(record.is_lost());
-        record.collect();
+        record.remove_if_retired();
         assert!(record.has_ended() && record.own().is_none());
         assert_eq!(fs::read_dir(state.path().join("mounts")).unwrap().count(), 0);
         assert!(records.get("../../etc/shadow").is_none());

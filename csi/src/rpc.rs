@@ -17,7 +17,7 @@ pub type Response = hyper::Response<tonic::body::Body>;
 pub type Reply = BoxFuture<'static, Response>;
 
 /// Pause after an error of a socket, such as a lack of descriptors.
-const AGAIN: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The gRPC methods of one role of the driver.
 pub trait Service: Send + Sync + 'static {
@@ -38,7 +38,7 @@ pub async fn accept<F: Future<Output: Send> + Send + 'static>(
     loop {
         match listener.accept().await {
             Ok((stream, _)) => drop(tokio::spawn(serve(stream))),
-            Err(_) => tokio::time::sleep(AGAIN).await,
+            Err(_) => tokio::time::sleep(RETRY_DELAY).await,
         }
     }
 }

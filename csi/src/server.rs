@@ -20,12 +20,12 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::time::{sleep, timeout};
 
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// A master that takes longer to reply counts as down.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(3);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 const HTTP_PORT: u16 = 7200;
 /// A master that belongs to no cluster says so by accepting connections here.
-const EMPTY_PORT: u16 = 7001;
+const UNINITIALIZED_PORT: u16 = 7001;
 
 #[derive(clap::Subcommand)]
 pub enum Step {
@@ -82,14 +82,15 @@ pub async fn run(step: Step) -> anyhow::Result<()> {
     let prepare = match step {
         Step::Prepare(prepare) => prepare,
         Step::Leave { server, away_for } => return server.leave(Duration::from_secs(away_for.into())).await,
-        Step::Return(server) => return server.come_back().await,
+        Step::Return(server) => return server.end_maintenance().await,
         Step::WaitForReplicas(server) => return replicas::wait(&server).await,
     };
     prepare.write_config()?;
     let secrets = Api::default_namespaced(crate::api::connect().await?);
-    if prepare.listen().is_some() && !prepare.has_certificate() {
-        let listener =
-            TcpListener::bind((prepare.address, EMPTY_PORT)).await.context("listen for the first master")?;
+    if prepare.master_address().is_some() && !prepare.has_certificate() {
+        let listener = TcpListener::bind((prepare.address, UNINITIALIZED_PORT))
+            .await
+            .context("listen for the first master")?;
         tokio::spawn(async move { while listener.accept().await.is_ok() {} });
     }
     let mut reported = String::new();
@@ -97,7 +98,7 @@ pub async fn run(step: Step) -> anyhow::Result<()> {
         if std::mem::replace(&mut reported, format!("{error:#}")) != reported {
             tracing::info!("waiting: {reported}");
         }
-        sleep(AGAIN).await;
+        sleep(RETRY_DELAY).await;
     }
     // Write the configuration again: an administrator may have restored the master meanwhile.
     prepare.write_config()
@@ -105,7 +106,7 @@ pub async fn run(step: Step) -> anyhow::Result<()> {
 
 impl Prepare {
     /// The address of this pod's master.
-    fn listen(&self) -> Option<&String> {
+    fn master_address(&self) -> Option<&String> {
         self.masters.iter().find(|address| address.starts_with(&format!("{}.", self.pod)))
     }
 
@@ -121,7 +122,7 @@ impl Prepare {
         set("http", SocketAddr::new(any, HTTP_PORT).to_string().into());
         let dir = self.dir.display().to_string();
         if self.kind == "master" {
-            set("listen", self.listen().context("this pod is not among --masters")?.clone().into());
+            set("listen", self.master_address().context("this pod is not among --masters")?.clone().into());
             set("dir", dir.into());
             if let Some((cluster, id)) = self.restored_identity() {
                 set("cluster", cluster.into());
@@ -155,7 +156,7 @@ impl Prepare {
     /// Returns `Ok` when the server can start. Each step can be interrupted and repeated.
     async fn advance(&self, secrets: &Api<Secret>) -> anyhow::Result<()> {
         let has_certificate = self.has_certificate();
-        let Some((listen, admin_secret)) = self.listen().zip(self.admin_secret.as_ref()) else {
+        let Some((listen, admin_secret)) = self.master_address().zip(self.admin_secret.as_ref()) else {
             return if has_certificate { Ok(()) } else { self.join(secrets).await };
         };
         // The DNS name can still resolve to the previous pod's address.
@@ -163,20 +164,23 @@ impl Prepare {
         match has_certificate {
             true if self.dir.join("identity").exists() => {}
             true => self.init(None).await?,
-            false if self.may_found(secrets, admin_secret).await? => self.init(None).await?,
+            false if self.may_create_cluster(secrets, admin_secret).await? => self.init(None).await?,
             false => self.join(secrets).await?,
         }
         self.publish_administrator(secrets, admin_secret).await
     }
 
     /// Only the first master founds a cluster, and only if all others say that they are empty, too: it may have lost its volume.
-    async fn may_found(&self, secrets: &Api<Secret>, admin_secret: &str) -> anyhow::Result<bool> {
-        if self.listen() != self.masters.first() || secrets.get_opt(admin_secret).await?.is_some() {
+    async fn may_create_cluster(&self, secrets: &Api<Secret>, admin_secret: &str) -> anyhow::Result<bool> {
+        if self.master_address() != self.masters.first() || secrets.get_opt(admin_secret).await?.is_some() {
             return Ok(false);
         }
         for other in &self.masters[1..] {
             let host = other.rsplit_once(':').map_or(other.as_str(), |(host, _)| host);
-            if !matches!(timeout(ANSWERED_WITHIN, TcpStream::connect((host, EMPTY_PORT))).await, Ok(Ok(_))) {
+            if !matches!(
+                timeout(REPLY_TIMEOUT, TcpStream::connect((host, UNINITIALIZED_PORT))).await,
+                Ok(Ok(_))
+            ) {
                 return Ok(false);
             }
         }

@@ -23,9 +23,9 @@ use std::sync::Arc;
 use tokio::sync::Mutex;
 
 /// A name is saved as a seek point at this interval, in entries.
-const MARK_EVERY: u64 = 1024;
+const SEEK_POINT_EVERY: u64 = 1024;
 /// Number of entries that are expected to fit into the first `readdirplus` reply.
-const FITS: u32 = 128;
+const REPLY_ENTRIES_MIN: u32 = 128;
 /// Number of entries that are requested first. No more fit into the 32 KiB that the C library reads at a time.
 const FIRST_ENTRIES: u32 = 32 * 1024 / 24;
 
@@ -48,7 +48,7 @@ impl Directories {
     }
 
     pub fn open(&self, handle: FileHandle, directory: FileId) {
-        let state = State { marks: BTreeMap::from([(0, vec![])]), ..State::unread() };
+        let state = State { seek_points: BTreeMap::from([(0, vec![])]), ..State::unread() };
         self.listings.lock().insert(handle, self.listing(handle, directory, state));
     }
 
@@ -73,7 +73,7 @@ impl Directories {
             // Only the request of a killed program can still hold this lock.
             let Ok(state) = listing.state.try_lock() else { continue };
             let (handle, directory, page) = (handle.0, listing.directory.0, &state.page);
-            for (position, name) in &state.marks {
+            for (position, name) in &state.seek_points {
                 std::mem::forget(journal.add(Kind::Position, &[handle, *position], name));
             }
             // Omit symlink targets: only the names, inodes and kinds of saved entries are used.
@@ -84,7 +84,7 @@ impl Directories {
             let entries = wire::to_vec(&page.entries.iter().map(entry).collect::<Vec<_>>());
             std::mem::forget(journal.add(
                 Kind::Page,
-                &[handle, directory, page.first, page.more.into()],
+                &[handle, directory, page.first, page.has_more.into()],
                 &entries,
             ));
         }
@@ -95,20 +95,20 @@ impl Directories {
         let mut states: HashMap<u64, (FileId, State)> = HashMap::new();
         for (record, [handle, directory, first], names) in inherited.take(Kind::Listed) {
             let (_, state) = states.entry(handle).or_insert_with(|| (FileId(directory), State::unread()));
-            state.marks.insert(0, vec![]);
-            state.marks.extend((first..).zip(names.split(|byte| *byte == 0).map(Vec::from)));
+            state.seek_points.insert(0, vec![]);
+            state.seek_points.extend((first..).zip(names.split(|byte| *byte == 0).map(Vec::from)));
             state.records.push(record);
         }
         // A page is written last, so a listing that has one is complete.
-        for (_, [handle, directory, first, more], entries) in inherited.take(Kind::Page) {
+        for (_, [handle, directory, first, has_more], entries) in inherited.take(Kind::Page) {
             let entries: Vec<Entry> = wire::from_slice(&entries).expect("the journal has this version");
             let entries = entries.into_iter().map(DirEntry::from).collect();
             let (_, state) = states.entry(handle).or_insert_with(|| (FileId(directory), State::unread()));
-            state.page = Arc::new(Page { first, entries, more: more != 0 });
+            state.page = Arc::new(Page { first, entries, has_more: has_more != 0 });
         }
         for (_, [handle, position], name) in inherited.take(Kind::Position) {
             if let Some((_, state)) = states.get_mut(&handle) {
-                state.marks.insert(position, name);
+                state.seek_points.insert(position, name);
             }
         }
         for (handle, (directory, state)) in states {
@@ -134,11 +134,11 @@ struct State {
     page: Arc<Page>,
     /// Seek points: for some positions, the name of the preceding entry. A position is the number of entries
     /// before it.
-    marks: BTreeMap<u64, Vec<u8>>,
+    seek_points: BTreeMap<u64, Vec<u8>>,
     /// The names of the page in the journal. A crash can leave those of two pages.
     records: Vec<Record>,
     /// Estimate of how many entries fit into a `readdirplus` reply, based on the previous reply.
-    fits: u32,
+    reply_entries: u32,
 }
 
 /// What is requested of each entry.
@@ -156,12 +156,12 @@ struct Page {
     first: u64,
     entries: Vec<DirEntry>,
     /// Whether more entries follow.
-    more: bool,
+    has_more: bool,
 }
 
 impl Page {
-    fn before_all() -> Page {
-        Page { first: 0, entries: vec![], more: true }
+    fn initial() -> Page {
+        Page { first: 0, entries: vec![], has_more: true }
     }
 
     fn end(&self) -> u64 {
@@ -170,17 +170,17 @@ impl Page {
 
     /// Whether these are all entries of the directory.
     fn is_whole(&self) -> bool {
-        self.first == 0 && !self.more
+        self.first == 0 && !self.has_more
     }
 }
 
 /// The entries of a page from a given position to its end.
-pub struct Rest {
+pub struct PageTail {
     page: Arc<Page>,
     skip: usize,
 }
 
-impl Rest {
+impl PageTail {
     /// Each entry with the position after it.
     pub fn iter(&self) -> impl Iterator<Item = (u64, &DirEntry)> {
         let all = self.page.entries.iter().enumerate().skip(self.skip);
@@ -190,30 +190,30 @@ impl Rest {
 
 impl Listing {
     /// Names from a position on: at least one, or none at the end.
-    pub async fn names(&self, position: u64) -> Outcome<Rest> {
+    pub async fn names(&self, position: u64) -> Outcome<PageTail> {
         let mut state = self.state.lock().await;
         let page = &state.page;
         let is_known = position > 0 && (page.is_whole() || (page.first..page.end()).contains(&position));
         if !is_known && !state.ends_at(position) {
             self.fetch(&mut state, position, LIST_PAGE_MAX, ListingDetail::Names).await?;
         }
-        Ok(state.rest(position))
+        Ok(state.tail(position))
     }
 
     /// Entries from a position on, about as many as fit into an answer. Each has the position after it, and whether its
     /// attributes are current.
     pub async fn entries(&self, position: u64) -> Outcome<Vec<(u64, DirEntry, bool)>> {
         let mut state = self.state.lock().await;
-        let (fits, is_kept) = (state.fits, position > 0 && state.page.is_whole());
+        let (reply_entries, is_kept) = (state.reply_entries, position > 0 && state.page.is_whole());
         let mut current = vec![];
         if is_kept && position < state.page.end() {
             let after = &state.page.entries[position as usize - 1].name;
-            current = self.list_page(after, fits, ListingDetail::All).await?.0;
+            current = self.list_page(after, reply_entries, ListingDetail::All).await?.0;
         } else if !is_kept && !state.ends_at(position) {
             self.fetch(
                 &mut state,
                 position,
-                if position == 0 { FIRST_ENTRIES } else { fits },
+                if position == 0 { FIRST_ENTRIES } else { reply_entries },
                 ListingDetail::All,
             )
             .await?;
@@ -226,7 +226,7 @@ impl Listing {
                 None => (next, listed.clone(), !is_kept),
             }
         };
-        Ok(state.rest(position).iter().take(fits as usize).map(entry).collect())
+        Ok(state.tail(position).iter().take(reply_entries as usize).map(entry).collect())
     }
 
     /// Like `entries`, but fetches no attributes, so all are marked as not current.
@@ -240,9 +240,9 @@ impl Listing {
     }
 
     /// Records how many of the entries returned by `entries` fitted into the answer to the kernel.
-    pub async fn fitted(&self, given: usize, all: bool) {
-        let more = if all { given * 2 } else { given + 1 };
-        self.state.lock().await.fits = (more as u32).clamp(FITS, LIST_PAGE_MAX);
+    pub async fn record_reply_size(&self, given: usize, all: bool) {
+        let estimate = if all { given * 2 } else { given + 1 };
+        self.state.lock().await.reply_entries = (estimate as u32).clamp(REPLY_ENTRIES_MIN, LIST_PAGE_MAX);
     }
 
     /// Up to `limit` entries after this name, and whether more follow.
@@ -264,8 +264,8 @@ impl Listing {
         if has_attrs {
             return Ok(self.client.list_page_plus(&path, after, limit).await?);
         }
-        let (entries, more) = self.client.list_page(&path, after, limit).await?;
-        Ok((entries.into_iter().map(DirEntry::from).collect(), more))
+        let (entries, has_more) = self.client.list_page(&path, after, limit).await?;
+        Ok((entries.into_iter().map(DirEntry::from).collect(), has_more))
     }
 
     /// Requests up to `limit` entries from a position on.
@@ -276,15 +276,15 @@ impl Listing {
         limit: u32,
         detail: ListingDetail,
     ) -> Outcome<()> {
-        let (mut from, mut after) = state.before(position)?;
+        let (mut from, mut after) = state.seek_point_before(position)?;
         loop {
             // After a seek back, the entries between the closest remembered name and the position are
             // skipped.
             let skipped = (position - from).min(LIST_PAGE_MAX.into()) as u32;
             let limit = (limit + skipped).min(LIST_PAGE_MAX);
-            let (mut entries, more) = self.list_page(&after, limit, detail).await?;
+            let (mut entries, has_more) = self.list_page(&after, limit, detail).await?;
             let got = entries.len() as u64;
-            if from + got > position || !more {
+            if from + got > position || !has_more {
                 let passed = entries.drain(..(position - from).min(got) as usize).next_back();
                 let mut names = passed.map_or(after, |entry| entry.name);
                 for entry in &entries {
@@ -293,48 +293,53 @@ impl Listing {
                 }
                 let words = [self.handle.0, self.directory.0, position];
                 state.records = vec![self.journal.add(Kind::Listed, &words, &names)];
-                state.page = Arc::new(Page { first: position, entries, more });
+                state.page = Arc::new(Page { first: position, entries, has_more });
                 return Ok(());
             }
             from += got;
             after = entries.pop().expect("there are more").name;
-            state.mark(from, &after);
+            state.add_seek_point(from, &after);
         }
     }
 }
 
 impl State {
     fn unread() -> State {
-        State { page: Arc::new(Page::before_all()), marks: BTreeMap::new(), records: vec![], fits: FITS }
+        State {
+            page: Arc::new(Page::initial()),
+            seek_points: BTreeMap::new(),
+            records: vec![],
+            reply_entries: REPLY_ENTRIES_MIN,
+        }
     }
 
     /// Whether the last fetched page ends the directory at this position.
     fn ends_at(&self, position: u64) -> bool {
-        position > 0 && position == self.page.end() && !self.page.more
+        position > 0 && position == self.page.end() && !self.page.has_more
     }
 
-    fn rest(&self, position: u64) -> Rest {
-        Rest { page: self.page.clone(), skip: (position - self.page.first) as usize }
+    fn tail(&self, position: u64) -> PageTail {
+        PageTail { page: self.page.clone(), skip: (position - self.page.first) as usize }
     }
 
     /// The closest known position up to `position`, and the name before it.
-    fn before(&mut self, position: u64) -> Outcome<(u64, Vec<u8>)> {
+    fn seek_point_before(&mut self, position: u64) -> Outcome<(u64, Vec<u8>)> {
         if position == 0 {
-            self.marks = BTreeMap::from([(0, vec![])]);
+            self.seek_points = BTreeMap::from([(0, vec![])]);
         }
         let page = self.page.clone();
         if position > page.first && position <= page.end() {
             let name = &page.entries[(position - page.first) as usize - 1].name;
-            self.mark(position, name);
+            self.add_seek_point(position, name);
             return Ok((position, name.clone()));
         }
-        let (from, name) = self.marks.range(..=position).next_back().ok_or(Errno::EIO)?;
+        let (from, name) = self.seek_points.range(..=position).next_back().ok_or(Errno::EIO)?;
         Ok((*from, name.clone()))
     }
 
-    fn mark(&mut self, position: u64, before: &[u8]) {
-        if self.marks.last_key_value().is_some_and(|(last, _)| position >= last + MARK_EVERY) {
-            self.marks.insert(position, before.to_vec());
+    fn add_seek_point(&mut self, position: u64, before: &[u8]) {
+        if self.seek_points.last_key_value().is_some_and(|(last, _)| position >= last + SEEK_POINT_EVERY) {
+            self.seek_points.insert(position, before.to_vec());
         }
     }
 }

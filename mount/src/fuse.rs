@@ -20,7 +20,7 @@ use crate::operations::writes::{WriteRequest, WriteStart};
 use crate::operations::xattrs::XattrCaller;
 use crate::view::KernelView;
 use crate::view::replies::EntryRequest;
-use admission::{Admission, Repeat};
+use admission::{Admission, ReplayPolicy};
 use call::{Call, Reply};
 use client::file_view::{Age, WritePath};
 use client::{Changes, FileKind, Owner, SetTime, boot_time};
@@ -33,7 +33,7 @@ use fuser::{
     ReplyXattr, Request, RequestId, TimeOrNow, WriteFlags,
 };
 use metrics::{Op, Requests, Timing};
-use read_dispatch::{ReadRequest, Reads};
+use read_dispatch::{ReadDispatcher, ReadRequest};
 use settings::Settings;
 use std::ffi::OsStr;
 use std::io;
@@ -46,9 +46,9 @@ use tokio::time::timeout;
 
 /// The extended attribute with a program's capabilities. It is not supported. Kernels without
 /// `FUSE_HANDLE_KILLPRIV_V2` request it before each write.
-const CAPABILITY: &[u8] = b"security.capability";
+const CAPABILITY_XATTR: &[u8] = b"security.capability";
 /// Extended attributes that are supported, besides access control lists.
-const XATTRS: [&[u8]; 3] = [b"user.", b"trusted.", b"security."];
+const XATTR_PREFIXES: [&[u8]; 3] = [b"user.", b"trusted.", b"security."];
 
 /// A virtual extended attribute. Reading it blocks until the masters have all changes of this mount. Unlike
 /// `fsync`, it needs no master if nothing is pending.
@@ -56,14 +56,14 @@ pub const SYNC_XATTR: &str = "system.cairn.sync";
 
 /// After this timeout, `getattr` of the mounted directory and `statfs` return their last known results.
 /// Otherwise umount(8) would block on unreachable masters.
-const ROOT_WAIT: Duration = Duration::from_secs(5);
+const CACHED_REPLY_AFTER: Duration = Duration::from_secs(5);
 
 /// Dispatches the kernel's FUSE requests to `Mount`.
 pub struct Dispatcher {
     mount: Arc<Mount>,
     view: Arc<KernelView>,
     runtime: Handle,
-    reads: Arc<Reads>,
+    reads: Arc<ReadDispatcher>,
     requests: Option<Arc<Requests>>,
     identity: Identity,
     settings: Settings,
@@ -94,15 +94,15 @@ fn set_time(time: Option<TimeOrNow>) -> Option<SetTime> {
 
 /// How a request is treated if its worker dies before the reply. `write` overrides this for appends, which
 /// are never repeated.
-fn repeat_of(op: Op) -> Repeat {
+fn replay_policy(op: Op) -> ReplayPolicy {
     use Op::*;
     match op {
         Setattr | Mknod | Mkdir | Unlink | Rmdir | Symlink | Rename | Link | Create | Setxattr
-        | Removexattr | Fallocate | CopyFileRange => Repeat::Never,
-        Getlk | Setlk => Repeat::Unawaited,
-        Release | Releasedir => Repeat::Always,
+        | Removexattr | Fallocate | CopyFileRange => ReplayPolicy::Never,
+        Getlk | Setlk => ReplayPolicy::Unawaited,
+        Release | Releasedir => ReplayPolicy::Always,
         Lookup | Getattr | Readlink | Open | Read | Write | Flush | Fsync | Opendir | Readdir
-        | Readdirplus | Statfs | Getxattr | Listxattr | Lseek => Repeat::Safe,
+        | Readdirplus | Statfs | Getxattr | Listxattr | Lseek => ReplayPolicy::Safe,
     }
 }
 
@@ -122,7 +122,7 @@ impl Dispatcher {
         identity: Identity,
         options: &Options,
     ) -> io::Result<Dispatcher> {
-        let (view, reads) = (mount.view().clone(), Reads::new(mount.clone())?);
+        let (view, reads) = (mount.view().clone(), ReadDispatcher::new(mount.clone())?);
         let (requests, settings) = (options.requests.clone(), Settings::new(options));
         let (runtime, interrupts) = (Handle::current(), Arc::default());
         Ok(Dispatcher { mount, view, runtime, reads, requests, identity, settings, interrupts, admission })
@@ -130,16 +130,22 @@ impl Dispatcher {
 
     /// Admits a request and starts its timer. Returns `None` if it was refused with `EIO`.
     fn call<R: Reply>(&self, req: &Request, op: Op, reply: R) -> Option<(Call<'_>, R)> {
-        self.call_as(req, op, repeat_of(op), reply)
+        self.call_as(req, op, replay_policy(op), reply)
     }
 
-    fn call_as<R: Reply>(&self, req: &Request, op: Op, repeat: Repeat, reply: R) -> Option<(Call<'_>, R)> {
+    fn call_as<R: Reply>(
+        &self,
+        req: &Request,
+        op: Op,
+        repeat: ReplayPolicy,
+        reply: R,
+    ) -> Option<(Call<'_>, R)> {
         if Handle::try_current().is_err() {
             // Enter the runtime for the rest of this FUSE thread's life, since a reply may spawn tasks.
             std::mem::forget(self.runtime.enter());
         }
         if !matches!(op, Op::Getattr | Op::Releasedir) {
-            self.view.repeated_getattr().next(req.pid(), None);
+            self.view.repeated_getattr().take(req.pid(), None);
         }
         let (id, is_resent) = request_id(req);
         let admitted = self.admission.admit(id, is_resent, repeat, Timing::begin(&self.requests, op));
@@ -156,7 +162,7 @@ impl Dispatcher {
         ))
     }
 
-    fn place(&self, parent: INodeNo, name: &OsStr) -> EntryName {
+    fn entry_name(&self, parent: INodeNo, name: &OsStr) -> EntryName {
         (self.view.id(parent), name.as_bytes().to_vec())
     }
 
@@ -168,9 +174,9 @@ impl Dispatcher {
     /// Locks a range, or unlocks it if `typ` says so.
     fn change_lock(&self, req: &Request, wanted: LockRequest, typ: i32, reply: ReplyEmpty) {
         let Some((call, reply)) = self.call(req, Op::Setlk, reply) else { return };
-        let LockRequest { of, owner, range, .. } = wanted;
+        let LockRequest { target, owner, range, .. } = wanted;
         let unlock = move |mount: Arc<Mount>| async move {
-            mount.locks().unlock(of, owner, range.first, range.last).await
+            mount.locks().unlock(target, owner, range.first, range.last).await
         };
         if typ == libc::F_UNLCK {
             return call.run_empty(reply, unlock);
@@ -184,7 +190,7 @@ impl Dispatcher {
 
     /// Whether files can have an extended attribute of this name.
     fn supports_xattr(&self, name: &[u8]) -> bool {
-        let is_known = name != CAPABILITY && XATTRS.iter().any(|kind| name.starts_with(kind));
+        let is_known = name != CAPABILITY_XATTR && XATTR_PREFIXES.iter().any(|kind| name.starts_with(kind));
         is_known || self.view.has_acls() && ACL_XATTRS.contains(&name)
     }
 }
@@ -202,13 +208,13 @@ impl Filesystem for Dispatcher {
 
     fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let Some((call, reply)) = self.call(req, Op::Lookup, reply) else { return };
-        let request = EntryRequest::new(self.place(parent, name), call.caller);
+        let request = EntryRequest::new(self.entry_name(parent, name), call.caller);
         if let Some(found) = self.mount.known_name(&request) {
-            return self.view.reply_found(reply, &request, found);
+            return self.view.reply_lookup(reply, &request, found);
         }
         let wanted = request.clone();
         let found = call.run(async move |mount| mount.lookup(wanted).await);
-        call.spawn(async move |mount| mount.view().reply_found(reply, &request, found.await));
+        call.spawn(async move |mount| mount.view().reply_lookup(reply, &request, found.await));
     }
 
     fn forget(&self, _req: &Request, ino: INodeNo, nlookup: u64) {
@@ -230,10 +236,10 @@ impl Filesystem for Dispatcher {
         let found = call.run(async move |mount| mount.stat_for_kernel(id, wants_length).await);
         call.spawn(async move |mount| {
             let found = match ino {
-                INodeNo::ROOT => timeout(ROOT_WAIT, found).await.unwrap_or(Err(Errno::EIO)),
+                INodeNo::ROOT => timeout(CACHED_REPLY_AFTER, found).await.unwrap_or(Err(Errno::EIO)),
                 _ => found.await,
             };
-            mount.view().reply_stat(reply, id, found);
+            mount.view().reply_getattr(reply, id, found);
         });
     }
 
@@ -271,7 +277,7 @@ impl Filesystem for Dispatcher {
             }
             mount.set_attr(id, size, changes, !kill_suid_gid, thread).await
         });
-        call.spawn(async move |mount| mount.view().reply_changed(reply, id, size, began, set.await));
+        call.spawn(async move |mount| mount.view().reply_setattr(reply, id, size, began, set.await));
     }
 
     fn readlink(&self, req: &Request, ino: INodeNo, reply: ReplyData) {
@@ -293,7 +299,7 @@ impl Filesystem for Dispatcher {
         reply: ReplyEntry,
     ) {
         let Some((call, reply)) = self.call(req, Op::Mknod, reply) else { return };
-        let place = self.place(parent, name);
+        let place = self.entry_name(parent, name);
         let new = match kind_of(mode) {
             Some(FileKind::File) => NewInode::Empty,
             Some(kind) => NewInode::Special(kind, rdev),
@@ -314,21 +320,21 @@ impl Filesystem for Dispatcher {
         reply: ReplyEntry,
     ) {
         let Some((call, reply)) = self.call(req, Op::Mkdir, reply) else { return };
-        let place = self.place(parent, name);
+        let place = self.entry_name(parent, name);
         let mode = self.view.new_mode(place.0, mode, umask);
         call.make(reply, place, NewInode::Directory, mode, maker);
     }
 
     fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let Some((call, reply)) = self.call(req, Op::Unlink, reply) else { return };
-        let (place, user) = (self.place(parent, name), user(req));
+        let (place, user) = (self.entry_name(parent, name), user(req));
         let thread = call.caller.0;
         call.run_empty(reply, async move |mount| mount.remove(&place, false, user, thread).await);
     }
 
     fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let Some((call, reply)) = self.call(req, Op::Rmdir, reply) else { return };
-        let (place, user) = (self.place(parent, name), user(req));
+        let (place, user) = (self.entry_name(parent, name), user(req));
         let thread = call.caller.0;
         call.run_empty(reply, async move |mount| mount.remove(&place, true, user, thread).await);
     }
@@ -343,7 +349,7 @@ impl Filesystem for Dispatcher {
         reply: ReplyEntry,
     ) {
         let Some((call, reply)) = self.call(req, Op::Symlink, reply) else { return };
-        let place = self.place(parent, name);
+        let place = self.entry_name(parent, name);
         call.make(reply, place, NewInode::Symlink(target.as_os_str().as_bytes().to_vec()), 0o777, maker);
     }
 
@@ -360,7 +366,7 @@ impl Filesystem for Dispatcher {
     ) {
         let Some((call, reply)) = self.call(req, Op::Rename, reply) else { return };
         let user = user(req);
-        let (old, new) = (self.place(parent, name), self.place(newparent, newname));
+        let (old, new) = (self.entry_name(parent, name), self.entry_name(newparent, newname));
         let (from, to) = (old.clone(), new.clone());
         let exchanges = flags.contains(RenameFlags::RENAME_EXCHANGE);
         let renamed = call.run(async move |mount| mount.rename(from, to, flags, user).await);
@@ -372,12 +378,12 @@ impl Filesystem for Dispatcher {
 
     fn link(&self, req: &Request, ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
         let Some((call, reply)) = self.call(req, Op::Link, reply) else { return };
-        let (id, place) = (self.view.id(ino), self.place(newparent, newname));
+        let (id, place) = (self.view.id(ino), self.entry_name(newparent, newname));
         let (request, age) = (EntryRequest::new(place.clone(), call.caller), Age::Fresh(boot_time()));
         // Use a TTL of zero: the kernel would cache these attributes even if another client has changed them
         // since.
         let stat =
-            call.run(async move |mount| Ok(KernelAttr::exact(mount.link(id, place).await?, 0).aged(age)));
+            call.run(async move |mount| Ok(KernelAttr::exact(mount.link(id, place).await?, 0).with_age(age)));
         call.answer(reply, stat, move |reply, view, stat| view.reply_entry(reply, &request, &stat));
     }
 
@@ -403,7 +409,7 @@ impl Filesystem for Dispatcher {
         reply: ReplyCreate,
     ) {
         let Some((call, reply)) = self.call(req, Op::Create, reply) else { return };
-        let place = self.place(parent, name);
+        let place = self.entry_name(parent, name);
         let mode = self.view.new_mode(place.0, mode, umask);
         let owner = Owner { uid: maker.uid, gid: maker.gid };
         let (request, began) = (EntryRequest::new(place.clone(), call.caller), boot_time());
@@ -451,7 +457,7 @@ impl Filesystem for Dispatcher {
         lock_owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let repeat = if flags.0 & libc::O_APPEND == 0 { Repeat::Safe } else { Repeat::Never };
+        let repeat = if flags.0 & libc::O_APPEND == 0 { ReplayPolicy::Safe } else { ReplayPolicy::Never };
         let Some((call, reply)) = self.call_as(req, Op::Write, repeat, reply) else { return };
         let id = self.view.id(ino);
         if let Err(e) = self.check_handle(ino, fh) {
@@ -465,7 +471,7 @@ impl Filesystem for Dispatcher {
             // The kernel passes a lock owner only for writes that bypass the page cache.
             path: if lock_owner.is_some() { WritePath::Direct } else { WritePath::Buffered },
             is_write_back: write_flags.contains(WriteFlags::FUSE_WRITE_CACHE),
-            has_right: !write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
+            keeps_set_ids: !write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
             caller: call.caller,
         };
         match self.mount.write(request, data) {
@@ -478,7 +484,8 @@ impl Filesystem for Dispatcher {
         let Some((call, reply)) = self.call(req, Op::Flush, reply) else { return };
         let id = self.view.id(ino);
         let Some(rest) = self.mount.close_descriptor(id, fh, owner.0) else { return reply.ok() };
-        let closed = call.caller.finish_close(self.mount.clone().keep_unheard(id, fh, call.caller, rest));
+        let closed =
+            call.caller.finish_close(self.mount.clone().close_keeping_error(id, fh, call.caller, rest));
         call.answer(reply, closed, |reply, _, ()| reply.ok());
     }
 
@@ -511,9 +518,9 @@ impl Filesystem for Dispatcher {
         reply: ReplyLock,
     ) {
         let Some((call, reply)) = self.call(req, Op::Getlk, reply) else { return };
-        let of = Lockable { file: self.view.id(ino), flock: false };
+        let target = Lockable { file: self.view.id(ino), flock: false };
         let range = LockRange { first: start, last: end, exclusive: typ == libc::F_WRLCK };
-        let wanted = LockRequest { of, range, owner: lock_owner.0, handle: fh.0, pid, waits: false };
+        let wanted = LockRequest { target, range, owner: lock_owner.0, handle: fh.0, pid, waits: false };
         let (mount, request) = (self.mount.clone(), req.request_id().0);
         let conflict = self.interrupts.watch(request, async move { mount.find_conflict(wanted).await });
         let conflict = call.caller.finish(conflict, drop);
@@ -538,9 +545,9 @@ impl Filesystem for Dispatcher {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
-        let of = Lockable { file: self.view.id(ino), flock: false };
+        let target = Lockable { file: self.view.id(ino), flock: false };
         let range = LockRange { first: start, last: end, exclusive: typ == libc::F_WRLCK };
-        let wanted = LockRequest { of, range, owner: lock_owner.0, handle: fh.0, pid, waits: sleep };
+        let wanted = LockRequest { target, range, owner: lock_owner.0, handle: fh.0, pid, waits: sleep };
         self.change_lock(req, wanted, typ, reply);
     }
 
@@ -555,25 +562,25 @@ impl Filesystem for Dispatcher {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
-        let of = Lockable { file: self.view.id(ino), flock: true };
+        let target = Lockable { file: self.view.id(ino), flock: true };
         let range = LockRange { first: 0, last: i64::MAX as u64, exclusive: typ == libc::F_WRLCK };
-        let wanted = LockRequest { of, range, owner: lock_owner.0, handle: fh.0, pid, waits: sleep };
+        let wanted = LockRequest { target, range, owner: lock_owner.0, handle: fh.0, pid, waits: sleep };
         self.change_lock(req, wanted, typ, reply);
     }
 
     fn fsync(&self, req: &Request, ino: INodeNo, fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
         let Some((call, reply)) = self.call(req, Op::Fsync, reply) else { return };
         let id = self.view.id(ino);
-        if let Some(telling) = self.mount.tell_loss(id, fh) {
-            reply.fail(telling.errno());
-            return drop(telling);
+        if let Some(report) = self.mount.report_loss(id, fh) {
+            reply.fail(report.errno());
+            return drop(report);
         }
         let synced = call.run(async move |mount| mount.fsync(id, fh).await);
         call.spawn(async move |mount| {
             let Err(errno) = synced.await else { return reply.ok() };
-            let telling = mount.tell_failure(id, fh, errno);
+            let report = mount.report_failure(id, fh, errno);
             reply.fail(errno);
-            drop(telling);
+            drop(report);
         });
     }
 
@@ -588,7 +595,7 @@ impl Filesystem for Dispatcher {
         let Some((call, mut reply)) = self.call(req, Op::Readdir, reply) else { return };
         let id = self.view.id(ino);
         let listing = self.mount.directories().get(fh, id);
-        for (next, ino, name) in self.view.dots(id, offset) {
+        for (next, ino, name) in self.view.dot_entries(id, offset) {
             if reply.add(ino, next, FileType::Directory, name) {
                 return reply.ok();
             }
@@ -616,7 +623,7 @@ impl Filesystem for Dispatcher {
         let Some((call, mut reply)) = self.call(req, Op::Readdirplus, reply) else { return };
         let id = self.view.id(ino);
         let listing = self.mount.directories().get(fh, id);
-        for (next, ino, name) in self.view.dots(id, offset) {
+        for (next, ino, name) in self.view.dot_entries(id, offset) {
             if reply.add(ino, next, name, &Duration::ZERO, &dot_attr(ino), Generation(0)) {
                 return reply.ok();
             }
@@ -630,9 +637,9 @@ impl Filesystem for Dispatcher {
             };
             let (view, began, given) = (mount.view(), Instant::now(), entries.len());
             let (fitted, sent) = view.add_entries(&mut reply, id, entries);
-            listing.fitted(fitted, fitted == given).await;
+            listing.record_reply_size(fitted, fitted == given).await;
             reply.ok();
-            sent.iter().for_each(|(place, attr)| view.expire_late(began, Some(place), Some(attr)));
+            sent.iter().for_each(|(place, attr)| view.invalidate_if_late(began, Some(place), Some(attr)));
         });
     }
 
@@ -659,8 +666,8 @@ impl Filesystem for Dispatcher {
         let (id, root) = (self.view.id(ino), self.identity.root_id);
         let space = call.run(async move |mount| mount.space(id, root).await);
         call.spawn(async move |mount| {
-            let space = timeout(ROOT_WAIT, space).await;
-            mount.view().reply_space(reply, id, space.ok().and_then(Result::ok));
+            let space = timeout(CACHED_REPLY_AFTER, space).await;
+            mount.view().reply_statfs(reply, id, space.ok().and_then(Result::ok));
         });
     }
 
@@ -685,7 +692,7 @@ impl Filesystem for Dispatcher {
             libc::XATTR_REPLACE => Some(true),
             _ => None,
         };
-        let caller = XattrCaller { thread: req.pid(), gid: req.gid(), has_right: keeps_set_ids(req) };
+        let caller = XattrCaller { thread: req.pid(), gid: req.gid(), keeps_set_ids: keeps_set_ids(req) };
         call.run_empty(reply, async move |mount| mount.set_xattr(id, &name, &value, exists, caller).await);
     }
 
@@ -701,7 +708,7 @@ impl Filesystem for Dispatcher {
             });
         }
         if !self.supports_xattr(&name) {
-            let is_known = name == CAPABILITY || name.starts_with(b"system.");
+            let is_known = name == CAPABILITY_XATTR || name.starts_with(b"system.");
             return reply.fail(if is_known { Errno::ENODATA } else { Errno::EOPNOTSUPP });
         }
         if self.view.inodes().lacks_acl(id, &name) {

@@ -19,14 +19,14 @@ use small_files::SmallFiles;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, AtomicUsize, Ordering};
-use unsaved::UnsavedMark;
+use unsaved::DirtyMark;
 
 /// Bound of `Handles::data_votes`: the prediction flips after this many new files contradict it.
 const VOTES_MAX: i32 = 4;
 
 pub struct Handles {
     journal: Arc<Journal>,
-    files: Mutex<HashMap<FileId, Open>>,
+    files: Mutex<HashMap<FileId, OpenInode>>,
     /// Number of handles that have lost data or a lock. Usually 0, which lets `check` skip the mutex.
     lost: AtomicUsize,
     losses: Losses,
@@ -42,7 +42,7 @@ struct Handle {
     known_errors: KnownErrors,
     /// Set if the handle has lost data or a lock. All further calls fail: a write would leave a hole, or run
     /// without the lock.
-    lost: Option<Lost>,
+    lost: Option<LossKind>,
     /// Whether a descriptor of this handle was closed with an error. If it was the last descriptor, the
     /// kernel is about to release the handle.
     is_closing: bool,
@@ -50,12 +50,12 @@ struct Handle {
 
 /// Why a handle fails.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Lost {
+pub enum LossKind {
     /// The handle has lost a lock, or has only read data that is lost. Other programs can still use the file.
     Lock = 1,
     Data = 2,
     /// The handle was opened while a program that had lost data was still using the file.
-    Beside = 3,
+    OpenedAfterLoss = 3,
 }
 
 /// The handles of a file that fail because of lost data.
@@ -69,7 +69,7 @@ pub struct LostHandles {
 
 impl Handle {
     /// Marks the handle as failed, and updates `count`, the number of failed handles.
-    fn lose(&mut self, what: Lost, count: &AtomicUsize) {
+    fn lose(&mut self, what: LossKind, count: &AtomicUsize) {
         if self.lost.is_none() {
             count.fetch_add(1, Ordering::Release);
         }
@@ -80,10 +80,10 @@ impl Handle {
     }
 }
 
-struct Open {
+struct OpenInode {
     file: Arc<OpenFile>,
     handles: HashMap<u64, Handle>,
-    unsaved: Arc<UnsavedMark>,
+    unsaved: Arc<DirtyMark>,
     /// Whether the mount itself needs the file.
     is_pinned: bool,
     /// Whether the file was created by opening its first handle.
@@ -95,10 +95,10 @@ struct Open {
     can_be_mapped: bool,
 }
 
-impl Open {
-    fn new(journal: &Arc<Journal>, file: OpenFile, is_new: bool) -> Open {
-        Open {
-            unsaved: UnsavedMark::new(journal.clone(), file.file()),
+impl OpenInode {
+    fn new(journal: &Arc<Journal>, file: OpenFile, is_new: bool) -> OpenInode {
+        OpenInode {
+            unsaved: DirtyMark::new(journal.clone(), file.file()),
             file: Arc::new(file),
             handles: HashMap::new(),
             is_pinned: false,
@@ -148,18 +148,18 @@ impl Handles {
         })
     }
 
-    fn table(&self) -> MutexGuard<'_, HashMap<FileId, Open>> {
+    fn table(&self) -> MutexGuard<'_, HashMap<FileId, OpenInode>> {
         self.files.lock()
     }
 
     /// Makes the selected handles of a file fail until they are closed, for example because they have lost a
     /// lock.
     pub fn lose(&self, file: FileId, is_lost: impl Fn(u64) -> bool) {
-        self.mark_lost(file, Lost::Lock, is_lost);
+        self.mark_lost(file, LossKind::Lock, is_lost);
     }
 
     /// Makes the selected handles of a file fail for the given reason.
-    pub fn mark_lost(&self, file: FileId, what: Lost, is_lost: impl Fn(u64) -> bool) {
+    pub fn mark_lost(&self, file: FileId, what: LossKind, is_lost: impl Fn(u64) -> bool) {
         for (number, handle) in self.table().get_mut(&file).into_iter().flat_map(|open| &mut open.handles) {
             if is_lost(*number) {
                 handle.lose(what, &self.lost);
@@ -169,7 +169,7 @@ impl Handles {
 
     /// Whether a file has a handle that has lost data or a lock.
     pub fn has_lost(&self, file: FileId) -> bool {
-        let has_any = |open: &Open| open.handles.values().any(|handle| handle.lost.is_some());
+        let has_any = |open: &OpenInode| open.handles.values().any(|handle| handle.lost.is_some());
         self.lost.load(Ordering::Acquire) > 0 && self.table().get(&file).is_some_and(has_any)
     }
 
@@ -179,9 +179,9 @@ impl Handles {
         }
         let table = self.table();
         let handles = table.get(&file)?.handles.values();
-        let lost: Vec<&Handle> = handles.filter(|handle| handle.lost >= Some(Lost::Data)).collect();
+        let lost: Vec<&Handle> = handles.filter(|handle| handle.lost >= Some(LossKind::Data)).collect();
         (!lost.is_empty()).then(|| LostHandles {
-            has_original: lost.iter().any(|handle| handle.lost == Some(Lost::Data)),
+            has_original: lost.iter().any(|handle| handle.lost == Some(LossKind::Data)),
             are_closing: lost.iter().all(|handle| handle.is_closing),
         })
     }
@@ -218,13 +218,13 @@ impl Handles {
     }
 
     /// An open file, and the journal's mark of its unflushed changes.
-    pub fn unsaved(&self, file: FileId) -> Option<(Arc<OpenFile>, Arc<UnsavedMark>)> {
+    pub fn unsaved(&self, file: FileId) -> Option<(Arc<OpenFile>, Arc<DirtyMark>)> {
         self.table().get(&file).map(|open| (open.file.clone(), open.unsaved.clone()))
     }
 
     /// The files that the journal marks as having unflushed changes.
     pub fn unsaved_files(&self) -> Vec<FileId> {
-        // Release the table before locking a mark: `UnsavedMark::settle` holds the mark's lock during a
+        // Release the table before locking a mark: `DirtyMark::lower_mark` holds the mark's lock during a
         // callback that may need the table.
         let marks: Vec<_> = self.table().iter().map(|(file, open)| (*file, open.unsaved.clone())).collect();
         marks.into_iter().filter(|(_, mark)| mark.get() != Unsaved::Nothing).map(|(file, _)| file).collect()
@@ -250,7 +250,7 @@ impl Handles {
     ) -> Option<Arc<OpenFile>> {
         let mut files = self.table();
         let open = if is_new { OpenFile::made } else { OpenFile::new };
-        let fresh = || Open::new(&self.journal, open(client, seen), is_new);
+        let fresh = || OpenInode::new(&self.journal, open(client, seen), is_new);
         let open = files.entry(seen.attr.file).or_insert_with(fresh);
         let words = [seen.attr.file.0, handle.0, 0, seen.attr.chunk_bytes, 0];
         open.add(handle, self.journal.add(Kind::Handle, &words, &[]));
@@ -298,7 +298,7 @@ impl Handles {
         if let Some(open) = files.get_mut(&file) {
             open.is_pinned = false;
             if open.handles.is_empty() {
-                files.remove(&file).inspect(Open::end);
+                files.remove(&file).inspect(OpenInode::end);
             }
         }
     }
@@ -326,7 +326,7 @@ impl Handles {
     }
 
     /// Predicts whether a new file will soon get data, as most of the last ones did.
-    pub fn expects_bytes(&self) -> bool {
+    pub fn expects_data(&self) -> bool {
         self.data_votes.load(Ordering::Relaxed) > 0
     }
 
@@ -363,7 +363,7 @@ impl Handles {
             self.data_votes.store(data_votes.clamp(-VOTES_MAX, VOTES_MAX), Ordering::Relaxed);
         }
         if !open.is_pinned {
-            files.remove(&file).inspect(Open::end);
+            files.remove(&file).inspect(OpenInode::end);
         }
     }
 

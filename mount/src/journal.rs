@@ -43,7 +43,7 @@ const CONTINUED: u64 = 1;
 /// | `Name` | Directory, file | The name |
 /// | `Handle` | File, handle, why it fails (`Lost`) or 0, size of a chunk, an error that it has not returned yet | |
 /// | `Unsaved` | File, whether data or only a time is unsaved | |
-/// | `Begun` | Id of a request that must not be carried out twice | |
+/// | `StartedRequest` | Id of a request that must not be carried out twice | |
 /// | `Lease` | The two halves of the holder of locks, the end of its lease | |
 /// | `Claim` | File, whether it is for `flock` | |
 /// | `Lock` | File, whether it is of `flock`, owner, process | For each range: handle, first and last byte, whether it is exclusive |
@@ -51,7 +51,7 @@ const CONTINUED: u64 = 1;
 /// | `Position` | Handle of a directory, position | The name before it |
 /// | `Page` | Handle, directory, position of the first entry, whether more follow | Names and attributes, as on the wire |
 /// | `Loss` | File, error number, flags, id and time of start of a forking server that has missed the error | |
-/// | `Untold` | Handle, error number of a loss that it has to return | |
+/// | `UnreportedError` | Handle, error number of a loss that it has to return | |
 /// | `Listed` | Handle, directory, position | The name before it and the names from there on, with zero bytes between them |
 /// | `Attributes` | Inode, type and mode and device, owner and group, length, three times | |
 /// | `Writer` | The two halves of an id under which the worker writes to stores | |
@@ -62,7 +62,7 @@ pub enum Kind {
     Name = 4,
     Handle = 5,
     Unsaved = 6,
-    Begun = 7,
+    StartedRequest = 7,
     Lease = 8,
     Claim = 9,
     Lock = 10,
@@ -70,7 +70,7 @@ pub enum Kind {
     Position = 12,
     Page = 13,
     Loss = 14,
-    Untold = 15,
+    UnreportedError = 15,
     Listed = 16,
     Attributes = 17,
     Writer = 20,
@@ -90,17 +90,17 @@ struct Slots {
 
 /// The first word of a slot.
 #[derive(Clone, Copy)]
-struct Head {
+struct SlotHeader {
     kind: u64,
     bytes: usize,
     /// The record's next slot, or 0 at its end. Slot 0 is never used.
     next: u32,
 }
 
-impl Head {
-    fn of(slot: &Slot) -> Head {
+impl SlotHeader {
+    fn of(slot: &Slot) -> SlotHeader {
         let word = slot[0].load(Acquire);
-        Head { kind: word & 0xff, bytes: (word >> 8 & 0xff_ffff) as usize, next: (word >> 32) as u32 }
+        SlotHeader { kind: word & 0xff, bytes: (word >> 8 & 0xff_ffff) as usize, next: (word >> 32) as u32 }
     }
 
     fn store(self, slot: &Slot) {
@@ -116,7 +116,7 @@ impl Slots {
     /// The numbers of the slots of a record.
     fn chain(&self, first: u32) -> impl Iterator<Item = u32> {
         std::iter::successors(Some(first), |number| {
-            Some(Head::of(self.get(*number)).next).filter(|next| *next != 0)
+            Some(SlotHeader::of(self.get(*number)).next).filter(|next| *next != 0)
         })
     }
 
@@ -202,7 +202,7 @@ impl Journal {
         let count = (slots.segments.len() * SEGMENT_SLOTS) as u32;
         let (mut is_used, mut inherited) = (vec![false; count as usize], Inherited::default());
         for number in 1..count {
-            let (first, head) = (slots.get(number), Head::of(slots.get(number)));
+            let (first, head) = (slots.get(number), SlotHeader::of(slots.get(number)));
             if head.kind <= CONTINUED {
                 continue;
             }
@@ -240,7 +240,7 @@ impl Journal {
             let number = slots.take_free(&self.file);
             let slot = slots.get(number);
             (0..SLOT_WORDS).for_each(|at| slot[1 + at].store(word_at(part * SLOT_WORDS + at), Relaxed));
-            Head { kind: if part == 0 { kind as u64 } else { CONTINUED }, bytes, next }.store(slot);
+            SlotHeader { kind: if part == 0 { kind as u64 } else { CONTINUED }, bytes, next }.store(slot);
             next = number;
         }
         Record { journal: self.clone(), first: slots.get(next), number: next }
@@ -283,26 +283,26 @@ impl Drop for Record {
     fn drop(&mut self) {
         let mut slots = self.journal.slots.lock();
         let slots = slots.as_mut().expect("it has a record");
-        let mut next = Head::of(self.first).next;
+        let mut next = SlotHeader::of(self.first).next;
         self.first[0].store(0, Release);
         slots.free.push(self.number);
         while next != 0 {
             slots.free.push(next);
-            next = Head::of(slots.get(next)).next;
+            next = SlotHeader::of(slots.get(next)).next;
         }
     }
 }
 
 /// The records of earlier workers, by their kinds. Those that nobody takes stay in the journal.
 #[derive(Default)]
-pub struct Inherited(HashMap<u64, Vec<Left>>);
+pub struct Inherited(HashMap<u64, Vec<InheritedRecord>>);
 
 /// A record and its bytes.
-type Left = (ManuallyDrop<Record>, Vec<u8>);
+type InheritedRecord = (ManuallyDrop<Record>, Vec<u8>);
 
 impl Inherited {
     /// The first `N` words of each record of a kind, without taking the records.
-    pub fn look<const N: usize>(&self, kind: Kind) -> Vec<[u64; N]> {
+    pub fn peek<const N: usize>(&self, kind: Kind) -> Vec<[u64; N]> {
         self.0.get(&(kind as u64)).into_iter().flatten().map(|(_, bytes)| first_words(bytes)).collect()
     }
 
@@ -351,7 +351,7 @@ mod tests {
         // Records survive a worker that fails before taking them, and its new records overwrite none of them.
         let (next, inherited) = journal.after_crash();
         drop(inherited);
-        let _others: Vec<_> = (0..50_000).map(|n| next.add(Kind::Begun, &[n], &[])).collect();
+        let _others: Vec<_> = (0..50_000).map(|n| next.add(Kind::StartedRequest, &[n], &[])).collect();
         assert!(names(&next) == expected);
     }
 

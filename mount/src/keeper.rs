@@ -15,9 +15,9 @@ mod vacancy;
 
 use crate::kernel::connection::Device;
 use crate::link::{self, Message};
-use control::Asker;
-use custody::{Connection, Custody, Departure, Wish};
-use process::{End, ForeignWorker, WorkerProcess};
+use control::RestartClient;
+use custody::{Connection, ExitReason, KeeperCommand, MountLock};
+use process::{ForeignWorker, WorkerExit, WorkerProcess};
 use std::collections::VecDeque;
 use std::ffi::OsString;
 use std::fs::File;
@@ -26,7 +26,7 @@ use std::os::fd::{AsFd, AsRawFd};
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
-use vacancy::{Due, Vacancy};
+use vacancy::{Vacancy, VacancyAction};
 
 /// Interval at which the keeper polls its workers. No event reports a stuck worker.
 const POLL_IDLE: Duration = Duration::from_millis(200);
@@ -34,18 +34,18 @@ const POLL_WHILE_ENDING: Duration = Duration::from_millis(1);
 /// Interval between attempts to acquire the mount from another keeper, whose hand-over can take long.
 const ACQUIRE_EVERY: Duration = Duration::from_millis(20);
 /// A restart fails if the new worker is not ready within this time.
-const READY_WITHIN: Duration = Duration::from_secs(10);
+const READY_TIMEOUT: Duration = Duration::from_secs(10);
 /// A restart fails if the new worker is not serving within this time. The old worker refuses the hand-over
 /// sooner, unless it hangs.
-const RESTARTED_WITHIN: Duration = Duration::from_secs(75);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(75);
 /// Window in which crashes are counted. At the first threshold below, resent requests are refused; at the
 /// second, the mount ends.
-const CRASHES_COUNT_FOR: Duration = Duration::from_secs(60);
+const CRASH_WINDOW: Duration = Duration::from_secs(60);
 const CRASHES_TO_REFUSE: usize = 2;
 const CRASHES_TO_END: usize = 5;
 
 /// The configuration of a keeper.
-pub struct Plan {
+pub struct KeeperConfig {
     /// The mount point: an absolute path without links.
     pub point: PathBuf,
     /// The executable that the workers run.
@@ -58,58 +58,58 @@ pub struct Plan {
 
 enum Event {
     /// A message of the worker with this process id; `None` after the last one.
-    Heard(u32, Option<Message>),
-    Restart(Asker),
-    SendFiles,
+    WorkerMessage(u32, Option<Message>),
+    Restart(RestartClient),
+    FlushEagerly,
     Stop,
 }
 
 /// A worker that does not serve yet.
-struct Next {
+struct StandbyWorker {
     process: WorkerProcess,
     started: Instant,
     is_ready: bool,
 }
 
 struct Restart {
-    asker: Asker,
+    client: RestartClient,
     /// The process id of the new worker.
     worker: u32,
     began: Instant,
 }
 
 /// Whether a keeper may let a worker serve.
-enum Tenure {
+enum Ownership {
     /// Another keeper may still own the mount.
     Awaited,
     /// The mount is acquired, but the previous keeper's last worker must exit first.
     Inherited(Option<ForeignWorker>),
-    Own,
+    Owned,
 }
 
 struct Keeper<'a> {
-    plan: Plan,
+    config: KeeperConfig,
     /// Changes to the environment of workers that take the mount over.
     environment: environment::Changes,
-    custody: &'a mut dyn Custody,
-    tenure: Tenure,
+    mount_lock: &'a mut dyn MountLock,
+    ownership: Ownership,
     events: Sender<Event>,
     journal: File,
     /// `None` until the first worker has mounted, and for good if the kernel cannot resend requests.
     device: Option<Device>,
     is_mounted: bool,
     /// The program of the last worker that has served. An upgrade puts a new one at the path in the plan.
-    proven: File,
+    last_good_binary: File,
     serving: Option<WorkerProcess>,
-    next: Option<Next>,
+    next: Option<StandbyWorker>,
     /// Retired workers that have not exited yet.
-    former: Vec<WorkerProcess>,
+    retired: Vec<WorkerProcess>,
     restart: Option<Restart>,
     vacancy: Option<Vacancy>,
     crashes: VecDeque<Instant>,
     /// Whether a waiting request may have caused the last crashes.
-    suspects_requests: bool,
-    sends_files: bool,
+    refuses_resent: bool,
+    flushes_eagerly: bool,
     is_stopping: bool,
 }
 
@@ -120,99 +120,102 @@ struct Keeper<'a> {
 /// # Errors
 /// The first worker cannot mount or take over, the last one cannot flush everything, or no worker can serve
 /// any more. If this keeper had acquired the mount, the mount has ended.
-pub fn keep_in_custody(
-    plan: Plan,
+pub fn keep_with_lock(
+    config: KeeperConfig,
     connection: Option<Connection>,
-    custody: &mut dyn Custody,
-) -> io::Result<Departure> {
-    let program = File::open(&plan.program)?;
+    mount_lock: &mut dyn MountLock,
+) -> io::Result<ExitReason> {
+    let program = File::open(&config.program)?;
     let (events, received) = channel();
-    Keeper::keep(plan, program, connection, custody, events, received)
+    Keeper::keep(config, program, connection, mount_lock, events, received)
 }
 
 impl<'a> Keeper<'a> {
     fn keep(
-        plan: Plan,
+        config: KeeperConfig,
         program: File,
         connection: Option<Connection>,
-        custody: &'a mut dyn Custody,
+        mount_lock: &'a mut dyn MountLock,
         events: Sender<Event>,
         received: Receiver<Event>,
-    ) -> io::Result<Departure> {
-        let (tenure, journal, device) = match connection {
-            Some(Connection { journal, device }) => (Tenure::Awaited, journal, Some(device)),
-            None => (Tenure::Own, crate::journal::new_file()?, None),
+    ) -> io::Result<ExitReason> {
+        let (ownership, journal, device) = match connection {
+            Some(Connection { journal, device }) => (Ownership::Awaited, journal, Some(device)),
+            None => (Ownership::Owned, crate::journal::new_file()?, None),
         };
         let mut keeper = Keeper {
-            environment: environment::without_mount(&plan.point),
-            plan,
-            custody,
-            tenure,
+            environment: environment::without_mount(&config.point),
+            config,
+            mount_lock,
+            ownership,
             events,
             journal,
             is_mounted: device.is_some(),
             device,
-            proven: program,
+            last_good_binary: program,
             serving: None,
             next: None,
-            former: vec![],
+            retired: vec![],
             restart: None,
             vacancy: None,
             crashes: VecDeque::new(),
-            suspects_requests: false,
-            sends_files: false,
+            refuses_resent: false,
+            flushes_eagerly: false,
             is_stopping: false,
         };
         let kept = keeper.run(&received);
         let workers = keeper.next.map(|next| next.process).into_iter().chain(keeper.serving);
-        workers.chain(keeper.former).for_each(WorkerProcess::dismiss);
-        let goes_on = matches!(keeper.tenure, Tenure::Awaited) || matches!(kept, Ok(Departure::Left));
+        workers.chain(keeper.retired).for_each(WorkerProcess::kill_and_reap);
+        let goes_on =
+            matches!(keeper.ownership, Ownership::Awaited) || matches!(kept, Ok(ExitReason::HandedOver));
         if let Some(device) = keeper.device.filter(|_| !goes_on) {
             device.abandon()?;
         }
         kept
     }
 
-    fn run(&mut self, events: &Receiver<Event>) -> io::Result<Departure> {
+    fn run(&mut self, events: &Receiver<Event>) -> io::Result<ExitReason> {
         self.start_next(false)?;
         loop {
-            match events.recv_timeout(self.pause()).ok() {
-                Some(Event::Heard(id, message)) => self.on_message(id, message)?,
-                Some(Event::Restart(asker)) => self.begin_restart(asker),
-                Some(Event::SendFiles) => {
-                    self.sends_files = true;
-                    self.serving.iter().for_each(|worker| worker.tell(link::SEND_FILES, &[]));
+            match events.recv_timeout(self.poll_interval()).ok() {
+                Some(Event::WorkerMessage(id, message)) => self.on_message(id, message)?,
+                Some(Event::Restart(client)) => self.begin_restart(client),
+                Some(Event::FlushEagerly) => {
+                    self.flushes_eagerly = true;
+                    self.serving.iter().for_each(|worker| worker.send(link::FLUSH_EAGERLY, &[]));
                 }
                 Some(Event::Stop) => self.stop(),
                 None => {}
             }
-            let wish = self.custody.wish();
-            match (wish, &self.tenure) {
-                (Wish::Keep, _) => {}
-                (_, Tenure::Awaited) => return Ok(Departure::Left),
-                (Wish::Stop, _) => self.stop(),
-                (Wish::Leave, _) => self.serving.iter_mut().for_each(WorkerProcess::ask_to_hand_over),
+            let command = self.mount_lock.command();
+            match (command, &self.ownership) {
+                (KeeperCommand::Continue, _) => {}
+                (_, Ownership::Awaited) => return Ok(ExitReason::HandedOver),
+                (KeeperCommand::Stop, _) => self.stop(),
+                (KeeperCommand::HandOver, _) => {
+                    self.serving.iter_mut().for_each(WorkerProcess::request_hand_over)
+                }
             }
-            if let Some(departure) = self.advance(wish)? {
-                return Ok(departure);
+            if let Some(reason) = self.advance(command)? {
+                return Ok(reason);
             }
         }
     }
 
     /// The time until the keeper next polls its workers.
-    fn pause(&mut self) -> Duration {
+    fn poll_interval(&mut self) -> Duration {
         let is_ending = self.workers().any(|worker| worker.is_ending());
-        match self.tenure {
-            Tenure::Inherited(_) => POLL_WHILE_ENDING,
+        match self.ownership {
+            Ownership::Inherited(_) => POLL_WHILE_ENDING,
             _ if is_ending => POLL_WHILE_ENDING,
-            Tenure::Awaited if self.next.as_ref().is_some_and(|next| next.is_ready) => ACQUIRE_EVERY,
+            Ownership::Awaited if self.next.as_ref().is_some_and(|next| next.is_ready) => ACQUIRE_EVERY,
             _ => POLL_IDLE,
         }
     }
 
     fn stop(&mut self) {
         if !std::mem::replace(&mut self.is_stopping, true) {
-            self.serving.iter().for_each(|worker| worker.tell(link::STOP, &[]));
+            self.serving.iter().for_each(|worker| worker.send(link::STOP, &[]));
         }
     }
 
@@ -223,47 +226,46 @@ impl<'a> Keeper<'a> {
     /// Starts a worker from the installed executable for an upgrade, and otherwise from the last executable
     /// that has served.
     fn start_next(&mut self, is_upgrade: bool) -> io::Result<u32> {
-        let proven = PathBuf::from(format!("/proc/self/fd/{}", self.proven.as_raw_fd()));
-        let (binary, events) = (if is_upgrade { &self.plan.program } else { &proven }, self.events.clone());
-        let heard = move |id, message| drop(events.send(Event::Heard(id, message)));
+        let last_good_binary = PathBuf::from(format!("/proc/self/fd/{}", self.last_good_binary.as_raw_fd()));
+        let (binary, events) =
+            (if is_upgrade { &self.config.program } else { &last_good_binary }, self.events.clone());
+        let on_message = move |id, message| drop(events.send(Event::WorkerMessage(id, message)));
         let environment = if self.is_mounted { &self.environment } else { &vec![] };
-        let process = WorkerProcess::start(binary, &self.plan.arguments, environment, heard)?;
+        let process = WorkerProcess::start(binary, &self.config.arguments, environment, on_message)?;
         let files: Vec<_> = [self.journal.as_fd()]
             .into_iter()
             .chain(self.device.iter().map(|device| device.0.as_fd()))
             .collect();
-        process.tell(link::BEGIN, &files);
-        Ok(self.next.insert(Next { process, started: Instant::now(), is_ready: false }).process.id())
+        process.send(link::BEGIN, &files);
+        Ok(self.next.insert(StandbyWorker { process, started: Instant::now(), is_ready: false }).process.id())
     }
 
-    fn begin_restart(&mut self, asker: Asker) {
+    fn begin_restart(&mut self, client: RestartClient) {
         let started = match () {
             () if self.device.is_none() => {
                 Err("that needs Linux 6.9 or later: unmount and mount again".into())
             }
             // Anyone with write access to the cluster could replace the executable.
-            () if self.plan.program.starts_with(&self.plan.point) => {
-                Err(format!("the mount hides {}", self.plan.program.display()))
+            () if self.config.program.starts_with(&self.config.point) => {
+                Err(format!("the mount hides {}", self.config.program.display()))
             }
             () if self.restart.is_some() => Err("another restart is in progress".into()),
-            () if self.serving.as_ref().is_some_and(WorkerProcess::is_stopped) => {
-                Err(self.silence_of_worker())
-            }
+            () if self.serving.as_ref().is_some_and(WorkerProcess::is_stopped) => Err(self.stall_message()),
             () if self.vacancy.is_some() => {
                 Err("its worker has ended, and the next one waits for the masters".into())
             }
             () => self
                 .start_next(true)
-                .map_err(|error| format!("cannot run {}: {error}", self.plan.program.display())),
+                .map_err(|error| format!("cannot run {}: {error}", self.config.program.display())),
         };
         match started {
-            Ok(worker) => self.restart = Some(Restart { asker, worker, began: Instant::now() }),
-            Err(why) => asker.answer(Err(why)),
+            Ok(worker) => self.restart = Some(Restart { client, worker, began: Instant::now() }),
+            Err(why) => client.answer(Err(why)),
         }
     }
 
     /// The message for a stalled restart: its cause and the remedy.
-    fn silence_of_worker(&self) -> String {
+    fn stall_message(&self) -> String {
         match self.serving.as_ref().filter(|_| self.vacancy.is_none()).map(WorkerProcess::id) {
             Some(pid) => format!(
                 "its worker is stopped or hangs: `kill -CONT {pid}` lets it go on, and `kill -9 {pid}` replaces it without saving"
@@ -274,24 +276,24 @@ impl<'a> Keeper<'a> {
 
     /// Aborts the restart in progress, if any, and stops its new worker.
     fn fail_restart(&mut self, why: &str) {
-        let Some(Restart { asker, worker, .. }) = self.restart.take() else { return };
-        asker.answer(Err(why.into()));
-        if let Some(Next { mut process, is_ready, .. }) =
+        let Some(Restart { client, worker, .. }) = self.restart.take() else { return };
+        client.answer(Err(why.into()));
+        if let Some(StandbyWorker { mut process, is_ready, .. }) =
             self.next.take_if(|next| next.process.id() == worker)
         {
             if is_ready {
-                process.tell(link::STOP, &[])
+                process.send(link::STOP, &[])
             } else {
                 process.kill()
             }
-            self.former.push(process);
+            self.retired.push(process);
         }
     }
 
     fn on_message(&mut self, id: u32, message: Option<Message>) -> io::Result<()> {
         let Some(worker) = self.workers().find(|worker| worker.id() == id) else { return Ok(()) };
         let Some(Message { code, text, mut files }) = message else {
-            worker.on_silence();
+            worker.on_link_closed();
             return Ok(());
         };
         match code {
@@ -306,10 +308,10 @@ impl<'a> Keeper<'a> {
             link::READY => {
                 if !std::mem::replace(&mut self.is_mounted, true) {
                     self.device = files.pop().map(Device);
-                    self.announce()?;
+                    self.notify_mounted()?;
                 }
                 self.next.iter_mut().for_each(|next| next.is_ready = true);
-                self.serving.iter_mut().for_each(WorkerProcess::ask_to_hand_over);
+                self.serving.iter_mut().for_each(WorkerProcess::request_hand_over);
             }
             link::SERVING => self.on_serving(id),
             _ => {}
@@ -317,11 +319,11 @@ impl<'a> Keeper<'a> {
         Ok(())
     }
 
-    fn announce(&mut self) -> io::Result<()> {
+    fn notify_mounted(&mut self) -> io::Result<()> {
         let copy = |device: &Device| {
             io::Result::Ok(Connection::from([self.journal.try_clone()?.into(), device.0.try_clone()?]))
         };
-        self.custody.on_mounted(self.device.as_ref().map(copy).transpose()?)
+        self.mount_lock.on_mounted(self.device.as_ref().map(copy).transpose()?)
     }
 
     fn on_serving(&mut self, id: u32) {
@@ -329,76 +331,76 @@ impl<'a> Keeper<'a> {
         worker.on_serving();
         self.vacancy = None;
         if let Some(binary) = worker.binary() {
-            self.proven = binary;
+            self.last_good_binary = binary;
         }
-        if self.sends_files {
-            worker.tell(link::SEND_FILES, &[]);
+        if self.flushes_eagerly {
+            worker.send(link::FLUSH_EAGERLY, &[]);
         }
         if let Some(restart) = self.restart.take_if(|restart| restart.worker == id) {
-            restart.asker.answer(Ok(self.plan.program.display().to_string()));
+            restart.client.answer(Ok(self.config.program.display().to_string()));
         }
-        self.custody.on_serving();
+        self.mount_lock.on_serving();
     }
 
     /// Handles exited workers and timeouts. Returns an exit reason when the keeper is done.
-    fn advance(&mut self, wish: Wish) -> io::Result<Option<Departure>> {
-        self.former.retain_mut(|worker| worker.end().is_none_or(|end| end.status.is_none()));
-        if let Some(end) = self.serving.as_mut().and_then(WorkerProcess::end) {
+    fn advance(&mut self, command: KeeperCommand) -> io::Result<Option<ExitReason>> {
+        self.retired.retain_mut(|worker| worker.poll_exit().is_none_or(|end| end.status.is_none()));
+        if let Some(end) = self.serving.as_mut().and_then(WorkerProcess::poll_exit) {
             let worker = self.serving.take().expect("it has just ended");
-            if self.on_end(worker, &end)? {
+            if self.on_worker_exit(worker, &end)? {
                 return if end.status.is_some_and(|status| status.success()) {
-                    Ok(Some(Departure::Ended))
+                    Ok(Some(ExitReason::Ended))
                 } else {
                     Err(io::Error::other(end.why))
                 };
             }
         }
-        if let Some(end) = self.next.as_mut().and_then(|next| next.process.end()) {
+        if let Some(end) = self.next.as_mut().and_then(|next| next.process.poll_exit()) {
             let worker = self.next.take().expect("it has just ended").process;
             self.on_failed_start(worker.id(), end)?;
         }
-        let is_late = |next: &Next| !next.is_ready && next.started.elapsed() > READY_WITHIN;
+        let is_late = |next: &StandbyWorker| !next.is_ready && next.started.elapsed() > READY_TIMEOUT;
         if self.next.as_ref().is_some_and(is_late) {
             self.fail_restart(&format!(
                 "the new worker has not reached the masters within {} s",
-                READY_WITHIN.as_secs()
+                READY_TIMEOUT.as_secs()
             ));
         }
-        if self.restart.as_ref().is_some_and(|restart| restart.began.elapsed() > RESTARTED_WITHIN) {
-            self.fail_restart(&self.silence_of_worker());
+        if self.restart.as_ref().is_some_and(|restart| restart.began.elapsed() > RESTART_TIMEOUT) {
+            self.fail_restart(&self.stall_message());
         }
         if self.serving.is_some() {
             return Ok(None);
         }
-        if wish == Wish::Leave && self.device.is_some() {
-            return Ok(Some(Departure::Left));
+        if command == KeeperCommand::HandOver && self.device.is_some() {
+            return Ok(Some(ExitReason::HandedOver));
         }
         self.inherit()?;
-        self.fill_vacancy().map(|()| None)
+        self.activate_next_worker().map(|()| None)
     }
 
     /// Acquires another keeper's mount, and becomes its owner once that keeper's last worker has exited.
     fn inherit(&mut self) -> io::Result<()> {
         let is_ready = self.next.as_ref().is_some_and(|next| next.is_ready);
-        if matches!(self.tenure, Tenure::Awaited) && self.custody.acquire(is_ready) {
-            self.tenure =
-                Tenure::Inherited(crate::journal::last_worker(&self.journal).map(ForeignWorker::new));
+        if matches!(self.ownership, Ownership::Awaited) && self.mount_lock.acquire(is_ready) {
+            self.ownership =
+                Ownership::Inherited(crate::journal::last_worker(&self.journal).map(ForeignWorker::new));
             self.vacancy = Some(Vacancy::new(false));
-            self.announce()?;
+            self.notify_mounted()?;
         }
-        if let Tenure::Inherited(worker) = &mut self.tenure
+        if let Ownership::Inherited(worker) = &mut self.ownership
             && worker.as_mut().is_none_or(ForeignWorker::has_ended)
         {
-            self.tenure = Tenure::Own;
+            self.ownership = Ownership::Owned;
             self.device.iter().try_for_each(Device::resend)?;
         }
         Ok(())
     }
 
     /// Handles the exit of the serving worker. Returns whether the mount ends with it.
-    fn on_end(&mut self, worker: WorkerProcess, end: &End) -> io::Result<bool> {
+    fn on_worker_exit(&mut self, worker: WorkerProcess, end: &WorkerExit) -> io::Result<bool> {
         let id = worker.id();
-        self.former.push(worker);
+        self.retired.push(worker);
         let Some(device) = self.device.as_ref().filter(|device| !self.is_stopping && !device.has_ended())
         else {
             return Ok(true);
@@ -409,25 +411,25 @@ impl<'a> Keeper<'a> {
         }
         let is_planned = end.status.is_some_and(|status| status.success());
         self.vacancy.get_or_insert_with(|| Vacancy::new(is_planned));
-        if end.has_declined() {
+        if end.failed_before_serving() {
             return self.on_failed_take_over(id, end).map(|()| false);
         }
         if !is_planned {
             tracing::error!(why = %end.why, "the worker of this mount has ended; another one takes over");
         }
         self.count_failure(id, end)?;
-        self.suspects_requests = end.is_crash() && self.recent_crashes() >= CRASHES_TO_REFUSE;
+        self.refuses_resent = end.is_crash() && self.recent_crashes() >= CRASHES_TO_REFUSE;
         Ok(false)
     }
 
-    fn on_failed_start(&mut self, id: u32, end: End) -> io::Result<()> {
-        if self.device.is_none() || matches!(self.tenure, Tenure::Awaited) {
+    fn on_failed_start(&mut self, id: u32, end: WorkerExit) -> io::Result<()> {
+        if self.device.is_none() || matches!(self.ownership, Ownership::Awaited) {
             return Err(io::Error::other(end.why));
         }
         self.on_failed_take_over(id, &end)
     }
 
-    fn on_failed_take_over(&mut self, id: u32, end: &End) -> io::Result<()> {
+    fn on_failed_take_over(&mut self, id: u32, end: &WorkerExit) -> io::Result<()> {
         if self.vacancy.as_mut().is_none_or(|vacancy| vacancy.on_failure(&end.why)) {
             tracing::error!(why = %end.why, "a new worker cannot take this mount over");
         }
@@ -436,7 +438,7 @@ impl<'a> Keeper<'a> {
 
     /// Counts a crash, and fails after too many. A failed restart does not count: the mount continues with
     /// the previous executable.
-    fn count_failure(&mut self, id: u32, end: &End) -> io::Result<()> {
+    fn count_failure(&mut self, id: u32, end: &WorkerExit) -> io::Result<()> {
         if self.restart.as_ref().is_some_and(|restart| restart.worker == id) {
             self.fail_restart(&format!("the new worker cannot take over: {}", end.why));
         } else if end.is_crash() {
@@ -452,29 +454,29 @@ impl<'a> Keeper<'a> {
     }
 
     fn recent_crashes(&mut self) -> usize {
-        self.crashes.retain(|at| at.elapsed() < CRASHES_COUNT_FOR);
+        self.crashes.retain(|at| at.elapsed() < CRASH_WINDOW);
         self.crashes.len()
     }
 
     /// Starts or activates the next worker while none is serving.
-    fn fill_vacancy(&mut self) -> io::Result<()> {
+    fn activate_next_worker(&mut self) -> io::Result<()> {
         if self.device.as_ref().is_some_and(Device::has_ended) || self.is_stopping {
             return Err(io::Error::other(
                 "the mount has ended without a worker, so unsaved changes may be lost",
             ));
         }
-        let wait = self.plan.wait.max(READY_WITHIN);
-        match self.vacancy.as_mut().map_or(Due::Nothing, |vacancy| vacancy.due(wait)) {
-            Due::Nothing => {}
-            Due::RefuseCalls => self.device.iter().try_for_each(Device::refuse_waiting)?,
-            Due::End(why) => return Err(io::Error::other(why)),
+        let wait = self.config.wait.max(READY_TIMEOUT);
+        match self.vacancy.as_mut().map_or(VacancyAction::Nothing, |vacancy| vacancy.next_action(wait)) {
+            VacancyAction::Nothing => {}
+            VacancyAction::RefuseCalls => self.device.iter().try_for_each(Device::refuse_waiting)?,
+            VacancyAction::EndMount(why) => return Err(io::Error::other(why)),
         }
-        let is_own = matches!(self.tenure, Tenure::Own);
-        if let Some(Next { process, .. }) = self.next.take_if(|next| next.is_ready && is_own) {
+        let is_own = matches!(self.ownership, Ownership::Owned);
+        if let Some(StandbyWorker { process, .. }) = self.next.take_if(|next| next.is_ready && is_own) {
             if let Some(identity) = process.identity() {
                 crate::journal::set_last_worker(&self.journal, identity)?;
             }
-            process.tell(if self.suspects_requests { link::SERVE_ONLY_NEW } else { link::SERVE }, &[]);
+            process.send(if self.refuses_resent { link::SERVE_ONLY_NEW } else { link::SERVE }, &[]);
             self.serving = Some(process);
         } else if self.next.is_none()
             && self.vacancy.as_ref().is_none_or(Vacancy::may_start_worker)

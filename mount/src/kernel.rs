@@ -13,7 +13,7 @@ pub(crate) mod unmounter;
 
 pub(crate) use errno::{Errno, Outcome};
 pub(crate) use interrupts::{Interrupts, interruptible};
-pub(crate) use process::{CallingProcess, check_wanted, while_wanted};
+pub(crate) use process::{CallingProcess, check_not_killed, unless_killed};
 use std::ffi::OsString;
 use std::io;
 use std::os::unix::ffi::OsStringExt;
@@ -36,18 +36,18 @@ pub fn is_mounted(point: &Path) -> io::Result<bool> {
 /// Whether the kernel accepts the option `subtype`, which lists the mount as `fuse.cairn`. Earlier kernels
 /// refuse it.
 pub(crate) fn takes_subtype() -> bool {
-    release() >= (5, 4)
+    kernel_version() >= (5, 4)
 }
 
 /// Whether the kernel honours the invalidation of a negative dentry. Some releases from 6.19 to 7.1 ignore
 /// it.
-pub(crate) fn drops_absent_names() -> bool {
-    static DROPS: LazyLock<bool> = LazyLock::new(|| !((6, 19)..=(7, 1)).contains(&release()));
+pub(crate) fn invalidates_negative_entries() -> bool {
+    static DROPS: LazyLock<bool> = LazyLock::new(|| !((6, 19)..=(7, 1)).contains(&kernel_version()));
     *DROPS
 }
 
 /// The first two numbers of the kernel's release.
-fn release() -> (u32, u32) {
+fn kernel_version() -> (u32, u32) {
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(|number| number.parse().unwrap_or(0));
     (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))

@@ -35,10 +35,10 @@ const BACKGROUND_MAX: u16 = 64;
 const REQUEST_BYTES_MAX: u32 = 1024 * 1024;
 
 /// Cores per thread that takes requests from the kernel, and the maximum number of these threads.
-const CORES_A_THREAD: usize = 4;
+const CORES_PER_FUSE_THREAD: usize = 4;
 const THREADS_MAX: usize = 8;
 /// Cores per thread that communicates with servers.
-const CORES_A_WORKER: usize = 2;
+const CORES_PER_RUNTIME_THREAD: usize = 2;
 
 fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
@@ -48,13 +48,13 @@ fn cores() -> usize {
 /// finished one request takes the next without sleeping, and the kernel need not wake another one. They never
 /// wait for disks or servers.
 pub fn threads() -> usize {
-    (cores() / CORES_A_THREAD).clamp(1, THREADS_MAX)
+    (cores() / CORES_PER_FUSE_THREAD).clamp(1, THREADS_MAX)
 }
 
 /// A runtime for a mount. It has fewer threads than the machine has cores, since each answer from a server
 /// wakes one more thread that looks for work.
 pub fn runtime() -> io::Result<Runtime> {
-    let workers = (cores() / CORES_A_WORKER).max(1);
+    let workers = (cores() / CORES_PER_RUNTIME_THREAD).max(1);
     tokio::runtime::Builder::new_multi_thread().worker_threads(workers).enable_all().build()
 }
 
@@ -71,8 +71,8 @@ pub use fuse::SYNC_XATTR;
 pub use fuse::metrics::Requests;
 pub use keeper::alone::{Mounted, keep};
 pub use keeper::control::KeeperConnection;
-pub use keeper::custody::{Connection, Custody, Departure, Wish};
-pub use keeper::{Plan, keep_in_custody};
+pub use keeper::custody::{Connection, ExitReason, KeeperCommand, MountLock};
+pub use keeper::{KeeperConfig, keep_with_lock};
 pub use kernel::identity::Identity;
 pub use kernel::{MountEntry, fuse_mount_at, is_mounted, mounts, parse_mountinfo};
 pub use link::{Link, Message};

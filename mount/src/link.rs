@@ -33,7 +33,7 @@ pub const REFUSED: u8 = b'G';
 /// From the worker: it is about to end, because of the error in the text.
 pub const FAILED: u8 = b'F';
 /// From the keeper: the process can be killed at any time, so the worker shall send written data soon from now on.
-pub const SEND_FILES: u8 = b'W';
+pub const FLUSH_EAGERLY: u8 = b'W';
 /// From the keeper: the worker shall save everything, return its locks, and end.
 pub const STOP: u8 = b'E';
 

@@ -14,7 +14,7 @@ use common::{ClientId, Code, FileId, LockRange, LockRanges, Lockable};
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use table::{LockRequest, LockTable, Step, both};
+use table::{LockAttempt, LockRequest, LockTable, both_lock_kinds};
 use tokio::sync::Semaphore;
 
 /// Initial and maximum backoff after a refused lease renewal.
@@ -23,10 +23,10 @@ const RENEW_BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// Maximum of simultaneous requests that wait for locks of other mounts.
 const WAITS_MAX: usize = 64;
 /// A claim that no program has used for this long is returned.
-const UNUSED: Duration = Duration::from_secs(60);
+const IDLE_CLAIM_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Callback that revalidates the file after each new claim, since other machines may have changed it.
-type CatchUp<'a> = &'a (dyn Fn() -> BoxFuture<'a, Outcome<()>> + Sync);
+type Revalidate<'a> = &'a (dyn Fn() -> BoxFuture<'a, Outcome<()>> + Sync);
 
 pub struct Locks {
     client: Client,
@@ -36,15 +36,16 @@ pub struct Locks {
     table: LockTable,
     waits: Semaphore,
     /// Held while a lease is requested.
-    beginning: tokio::sync::Mutex<()>,
+    lease_request_lock: tokio::sync::Mutex<()>,
 }
 
 impl Locks {
     /// Also installs a lease check in the client, so that no data written under a lost lock is sent.
     pub fn new(client: &Client, journal: Arc<Journal>, handles: Arc<Handles>, name: String) -> Arc<Locks> {
         let (table, waits) = (LockTable::new(journal, handles.clone()), Semaphore::new(WAITS_MAX));
-        let beginning = Default::default();
-        let locks = Arc::new(Locks { client: client.clone(), handles, name, table, waits, beginning });
+        let lease_request_lock = Default::default();
+        let locks =
+            Arc::new(Locks { client: client.clone(), handles, name, table, waits, lease_request_lock });
         let weak = Arc::downgrade(&locks);
         client.look_before_sending(move || weak.upgrade().iter().for_each(|locks| locks.table.check_lease()));
         locks
@@ -56,13 +57,13 @@ impl Locks {
         let claims = self.table.resume(inherited);
         let Some(holder) = self.table.holder() else { return };
         tokio::spawn(self.clone().renew(holder));
-        for (of, keep) in claims {
-            let changing = self.table.gate(of).try_lock_owned().expect("no request has come yet");
+        for (target, keep) in claims {
+            let changing = self.table.claim_lock(target).try_lock_owned().expect("no request has come yet");
             let locks = self.clone();
             tokio::spawn(async move {
-                locks.unclaim(holder, of, keep, false).await;
+                locks.unclaim(holder, target, keep, false).await;
                 drop(changing);
-                locks.table.forget(of);
+                locks.table.forget(target);
             });
         }
     }
@@ -72,37 +73,37 @@ impl Locks {
     }
 
     /// Locks a range for a program.
-    pub async fn lock(self: &Arc<Self>, wanted: LockRequest, catch_up: CatchUp<'_>) -> Outcome<()> {
+    pub async fn lock(self: &Arc<Self>, request: LockRequest, revalidate: Revalidate<'_>) -> Outcome<()> {
         self.table.mark_used();
-        let locked = self.try_lock(&wanted, catch_up).await;
+        let locked = self.acquire(&request, revalidate).await;
         // More may be claimed than the locks need, since a request or an earlier lock was larger.
-        locked.and(self.trim(wanted.of).await)
+        locked.and(self.return_if_contended(request.target).await)
     }
 
-    async fn try_lock(self: &Arc<Self>, wanted: &LockRequest, catch_up: CatchUp<'_>) -> Outcome<()> {
+    async fn acquire(self: &Arc<Self>, request: &LockRequest, revalidate: Revalidate<'_>) -> Outcome<()> {
         let table = &self.table;
         // Like Linux, releases a `flock` lock before waiting for another one of the same owner. So they cannot deadlock.
-        if wanted.of.flock
-            && !matches!(table.step(wanted)?, Step::Locked)
-            && table.has_locked(wanted.of, wanted.owner)
+        if request.target.flock
+            && !matches!(table.try_lock(request)?, LockAttempt::Locked)
+            && table.has_locked(request.target, request.owner)
         {
-            self.unlock(wanted.of, wanted.owner, 0, u64::MAX).await?;
+            self.unlock(request.target, request.owner, 0, u64::MAX).await?;
         }
         loop {
             let changed = table.changed();
             tokio::pin!(changed);
             changed.as_mut().enable();
-            match table.step(wanted)? {
-                Step::Locked => return Ok(()),
-                Step::Conflict(_) if !wanted.waits => return Err(Errno::EAGAIN),
-                Step::Conflict(others) => {
-                    table.begin_wait(wanted, others)?;
+            match table.try_lock(request)? {
+                LockAttempt::Locked => return Ok(()),
+                LockAttempt::Conflict(_) if !request.waits => return Err(Errno::EAGAIN),
+                LockAttempt::Conflict(others) => {
+                    table.begin_wait(request, others)?;
                     let waited = interruptible(changed).await;
-                    table.end_wait(wanted.owner);
+                    table.end_wait(request.owner);
                     waited?;
                 }
-                Step::Unclaimed => {
-                    if self.claim(wanted, catch_up).await? {
+                LockAttempt::Unclaimed => {
+                    if self.claim(request, revalidate).await? {
                         return Ok(());
                     }
                 }
@@ -112,60 +113,60 @@ impl Locks {
 
     /// Requests the delegation of a range from the masters. Returns whether the program now has its lock; if
     /// not, the caller retries.
-    async fn claim(self: &Arc<Self>, wanted: &LockRequest, catch_up: CatchUp<'_>) -> Outcome<bool> {
-        let LockRequest { of, waits, .. } = *wanted;
-        let gate = self.table.gate(of);
-        let changing = gate.lock().await;
-        match self.table.step(wanted)? {
-            Step::Locked => return Ok(true),
-            Step::Unclaimed => {}
-            Step::Conflict(_) => return Ok(false),
+    async fn claim(self: &Arc<Self>, request: &LockRequest, revalidate: Revalidate<'_>) -> Outcome<bool> {
+        let LockRequest { target, waits, .. } = *request;
+        let claim_lock = self.table.claim_lock(target);
+        let changing = claim_lock.lock().await;
+        match self.table.try_lock(request)? {
+            LockAttempt::Locked => return Ok(true),
+            LockAttempt::Unclaimed => {}
+            LockAttempt::Conflict(_) => return Ok(false),
         }
         let holder = self.holder().await?;
-        match self.client.claim(holder, of, wanted.range, waits).await {
-            Ok((ranges, wide)) => {
-                let seen = catch_up().await;
-                // Stored even if `catch_up` failed: a claim that is not known here would never be
+        match self.client.claim(holder, target, request.range, waits).await {
+            Ok((ranges, is_wide)) => {
+                let seen = revalidate().await;
+                // Stored even if `revalidate` failed: a claim that is not known here would never be
                 // returned.
-                self.table.claimed(holder, of, ranges, wide);
+                self.table.set_claimed(holder, target, ranges, is_wide);
                 // No other task can return the claim before the program has its lock, since that needs the
                 // gate.
-                let step = seen.and_then(|()| self.table.step(wanted))?;
+                let step = seen.and_then(|()| self.table.try_lock(request))?;
                 drop(changing);
-                if matches!(step, Step::Locked) {
+                if matches!(step, LockAttempt::Locked) {
                     return Ok(true);
                 }
-                self.trim(of).await?;
+                self.return_if_contended(target).await?;
                 return Ok(false);
             }
             Err(e) if e.code() == Some(Code::TooManyLocks) => {
                 drop(changing);
                 return if self.return_unused().await? { Ok(false) } else { Err(e.into()) };
             }
-            Err(e) => self.not_claimed(holder, e, waits)?,
+            Err(e) => self.on_claim_refused(holder, e, waits)?,
         }
         drop(changing);
         let permit = interruptible(self.waits.acquire()).await?.expect("it is never closed");
-        let other = interruptible(self.client.in_the_way(holder, of, wanted.range, waits)).await?;
+        let other = interruptible(self.client.in_the_way(holder, target, request.range, waits)).await?;
         drop(permit);
         match other {
             Ok(Some(_)) if !waits => Err(Errno::EAGAIN),
             Ok(_) => Ok(false),
-            Err(e) => self.not_claimed(holder, e, true).map(|()| false),
+            Err(e) => self.on_claim_refused(holder, e, true).map(|()| false),
         }
     }
 
     /// Gives some unused claims back, because the masters' limit is reached. Returns whether there were any.
     async fn return_unused(&self) -> Outcome<bool> {
-        let unused = self.table.unused(Duration::ZERO);
-        for of in &unused {
-            self.trim_as(*of, true, false).await?;
+        let unused = self.table.idle_claims(Duration::ZERO);
+        for target in &unused {
+            self.return_unneeded(*target, true, false).await?;
         }
         Ok(!unused.is_empty())
     }
 
     /// Handles a refused claim. `Ok` means that the caller should retry.
-    fn not_claimed(&self, holder: ClientId, error: Error, waits: bool) -> Outcome<()> {
+    fn on_claim_refused(&self, holder: ClientId, error: Error, waits: bool) -> Outcome<()> {
         match error.code() {
             Some(Code::Recalled) => Ok(()),
             Some(Code::Locked) if waits => Ok(()),
@@ -182,13 +183,13 @@ impl Locks {
         if let Some(holder) = self.table.holder() {
             return Ok(holder);
         }
-        let _one = self.beginning.lock().await;
+        let _one = self.lease_request_lock.lock().await;
         if let Some(holder) = self.table.holder() {
             return Ok(holder);
         }
-        let asked = boot_time();
+        let requested_at = boot_time();
         let holder = self.client.begin_locks(self.name.clone()).await?;
-        self.table.begin_lease(holder, asked);
+        self.table.begin_lease(holder, requested_at);
         tokio::spawn(self.clone().renew(holder));
         Ok(holder)
     }
@@ -197,17 +198,17 @@ impl Locks {
     async fn renew(self: Arc<Self>, holder: ClientId) {
         let mut pause = RENEW_BACKOFF_MIN;
         while let Some(left) = self.table.time_left(holder) {
-            let (asked, until) = (boot_time(), Instant::now() + left);
+            let (requested_at, until) = (boot_time(), Instant::now() + left);
             let renewed = tokio::time::timeout_at(until.into(), self.client.recalls(holder, until)).await;
             match renewed {
                 Ok(Ok(recalls)) => {
                     pause = RENEW_BACKOFF_MIN;
-                    self.table.renew(holder, asked);
-                    for of in recalls {
-                        self.clone().return_claim(of, true);
+                    self.table.renew(holder, requested_at);
+                    for target in recalls {
+                        self.clone().return_claim(target, true);
                     }
-                    for of in self.table.unused(UNUSED) {
-                        self.clone().return_claim(of, false);
+                    for target in self.table.idle_claims(IDLE_CLAIM_TIMEOUT) {
+                        self.clone().return_claim(target, false);
                     }
                 }
                 Ok(Err(e)) if e.code() == Some(Code::ClientEnded) => self.table.lose(holder),
@@ -224,32 +225,32 @@ impl Locks {
         }
     }
 
-    fn return_claim(self: Arc<Self>, of: Lockable, recalled: bool) {
+    fn return_claim(self: Arc<Self>, target: Lockable, recalled: bool) {
         tokio::spawn(async move {
-            if let Err(error) = self.trim_as(of, true, recalled).await {
-                tracing::warn!(?error, file = %of.file, "data written under a lock is not durable");
+            if let Err(error) = self.return_unneeded(target, true, recalled).await {
+                tracing::warn!(?error, file = %target.file, "data written under a lock is not durable");
             }
         });
     }
 
     /// Gives claimed ranges that no lock needs back to the masters, if other mounts may want them.
-    async fn trim(&self, of: Lockable) -> Outcome<()> {
-        self.trim_as(of, false, false).await
+    async fn return_if_contended(&self, target: Lockable) -> Outcome<()> {
+        self.return_unneeded(target, false, false).await
     }
 
     /// Gives claimed ranges that no lock needs back to the masters; with `all`, even if no other mount has
     /// requested them.
-    async fn trim_as(&self, of: Lockable, all: bool, recalled: bool) -> Outcome<()> {
-        if !self.table.has_more(of, all) {
-            self.table.forget(of);
+    async fn return_unneeded(&self, target: Lockable, all: bool, recalled: bool) -> Outcome<()> {
+        if !self.table.has_excess_claim(target, all) {
+            self.table.forget(target);
             return Ok(());
         }
-        let gate = self.table.gate(of);
-        let changing = gate.lock().await;
+        let claim_lock = self.table.claim_lock(target);
+        let changing = claim_lock.lock().await;
         // First stop granting locks in the ranges to be returned. Then flush all data written under locks,
         // since the next owner must see it.
-        let kept = self.table.keep(of, all);
-        let written = match self.handles.get(of.file) {
+        let kept = self.table.shrink_claim(target, all);
+        let written = match self.handles.get(target.file) {
             Some(file) if kept.is_some() => {
                 let reported = file.report().await;
                 if matches!(reported, Err(Error::Unknown { .. })) {
@@ -261,16 +262,16 @@ impl Locks {
             _ => Ok(()),
         };
         if let Some((holder, keep)) = kept {
-            self.unclaim(holder, of, keep, recalled).await;
+            self.unclaim(holder, target, keep, recalled).await;
         }
         drop(changing);
-        drop(gate);
-        self.table.forget(of);
+        drop(claim_lock);
+        self.table.forget(target);
         written
     }
 
-    async fn unclaim(&self, holder: ClientId, of: Lockable, keep: LockRanges, recalled: bool) {
-        if let Err(e) = self.client.unclaim(holder, of, keep, recalled).await {
+    async fn unclaim(&self, holder: ClientId, target: Lockable, keep: LockRanges, recalled: bool) {
+        if let Err(e) = self.client.unclaim(holder, target, keep, recalled).await {
             if e.code() != Some(Code::ClientEnded) {
                 tracing::warn!(error = %e, "cannot return file locks to the masters; giving up all of them");
             }
@@ -278,31 +279,31 @@ impl Locks {
         }
     }
 
-    pub async fn unlock(&self, of: Lockable, owner: u64, first: u64, last: u64) -> Outcome<()> {
-        self.table.unlock(of, owner, first, last)?;
-        self.trim(of).await
+    pub async fn unlock(&self, target: Lockable, owner: u64, first: u64, last: u64) -> Outcome<()> {
+        self.table.unlock(target, owner, first, last)?;
+        self.return_if_contended(target).await
     }
 
     /// Releases all locks held through a handle.
     pub async fn unlock_handle(&self, file: FileId, handle: u64) {
         self.table.unlock_handle(file, handle);
-        for of in both(file) {
+        for target in both_lock_kinds(file) {
             // No program is left to which an error could be reported.
-            let _ = self.trim(of).await;
+            let _ = self.return_if_contended(target).await;
         }
     }
 
     /// A lock that conflicts with the wanted one, and its process if that is on this machine.
-    pub async fn find_conflict(self: &Arc<Self>, wanted: LockRequest) -> Outcome<Option<(LockRange, u32)>> {
+    pub async fn find_conflict(self: &Arc<Self>, request: LockRequest) -> Outcome<Option<(LockRange, u32)>> {
         self.table.mark_used();
         loop {
-            if let Some(conflict) = self.table.conflict(&wanted) {
+            if let Some(conflict) = self.table.conflict(&request) {
                 return Ok(conflict);
             }
             let holder = self.holder().await?;
-            match interruptible(self.client.in_the_way(holder, wanted.of, wanted.range, false)).await? {
+            match interruptible(self.client.in_the_way(holder, request.target, request.range, false)).await? {
                 Ok(other) => return Ok(other.map(|range| (range, 0))),
-                Err(e) => self.not_claimed(holder, e, true)?,
+                Err(e) => self.on_claim_refused(holder, e, true)?,
             }
         }
     }

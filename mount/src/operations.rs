@@ -41,7 +41,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How long an ending mount waits for its pending requests to seal chunks.
-const SEALED_WITHIN: Duration = Duration::from_millis(500);
+const SEAL_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub struct Mount {
     client: Client,

@@ -44,7 +44,7 @@ pub struct ChangeGuard<'a> {
     sender: &'a WriteBehindSender,
     names: Vec<EntryName>,
     inodes: Vec<FileId>,
-    _turn: RwLockReadGuard<'a, ()>,
+    _direct_changes: RwLockReadGuard<'a, ()>,
 }
 
 impl Drop for ChangeGuard<'_> {
@@ -120,32 +120,32 @@ impl Pending {
             names.iter().map(|&(Name::Unlinked(place) | Name::Other(place))| place.clone()).collect();
         let inodes = inodes.to_vec();
         sender.send_all().await?;
-        let turn = sender.turn.read().await;
+        let direct_changes = sender.direct_changes.read().await;
         {
             // Another program must not change these names here in the meantime.
             let mut core = sender.core();
             names.iter().for_each(|(directory, name)| core.forget_name(*directory, name));
         }
-        let concerned: Vec<FileId> =
+        let affected: Vec<FileId> =
             names.iter().map(|(directory, _)| *directory).chain(inodes.iter().copied()).collect();
-        sender.send_for(&concerned).await?;
-        Ok(Some(ChangeGuard { sender, names, inodes, _turn: turn }))
+        sender.flush_inodes(&affected).await?;
+        Ok(Some(ChangeGuard { sender, names, inodes, _direct_changes: direct_changes }))
     }
 
     /// After a change with an unknown outcome, avoids a delegation of `parent` for a while: the masters may
     /// still apply the change, and the local table would miss it.
-    pub fn check_outcome<T>(&self, parent: FileId, outcome: &client::Result<T>) {
+    pub fn avoid_delegation_if_unknown<T>(&self, parent: FileId, outcome: &client::Result<T>) {
         if let (Some(sender), Err(error)) = (&self.sender, outcome)
             && !matches!(error, Error::Refused(_))
         {
-            sender.refuse(parent, false);
+            sender.record_refusal(parent, false);
         }
     }
 
     /// Waits until the masters know the changes of this inode that were made here.
     pub async fn flush_inode(&self, id: FileId) -> Outcome<()> {
         let Some(sender) = &self.sender else { return Ok(()) };
-        sender.send_for(&[id]).await
+        sender.flush_inodes(&[id]).await
     }
 
     /// Waits until the masters know all changes that were made here.

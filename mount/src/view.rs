@@ -19,9 +19,9 @@ use common::wire::client_master::ACL_XATTRS;
 use fuser::{FileHandle, INodeNo};
 use futures::future::{FutureExt, OptionFuture};
 use inodes::KernelInodes;
-use invalidation::Kernel;
+use invalidation::KernelNotifier;
 use parking_lot::Mutex;
-use rename_race::MovedNames;
+use rename_race::RecentNames;
 use repeated_getattr::RepeatedGetattr;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
@@ -41,12 +41,12 @@ pub struct KernelView {
     inodes: KernelInodes,
     /// Whether the masters support access control lists. Earlier builds do not.
     has_acls: bool,
-    moved_names: MovedNames,
+    recent_names: RecentNames,
     repeated_getattr: RepeatedGetattr,
     /// Whether replies get a TTL of zero, because this worker is about to exit.
     is_paused: AtomicBool,
     /// Set once the file system is mounted.
-    kernel: OnceLock<Kernel>,
+    kernel: OnceLock<KernelNotifier>,
 }
 
 impl KernelView {
@@ -70,7 +70,7 @@ impl KernelView {
             last_space: Mutex::default(),
             inodes: KernelInodes::new(journal),
             has_acls,
-            moved_names: MovedNames::default(),
+            recent_names: RecentNames::default(),
             repeated_getattr: RepeatedGetattr::default(),
             is_paused: AtomicBool::new(false),
             kernel: OnceLock::new(),
@@ -87,7 +87,7 @@ impl KernelView {
     pub fn resume(&self, inherited: &mut Inherited, handles: &[(FileId, FileHandle)]) {
         self.inodes.resume(inherited, handles.iter().map(|(file, handle)| (*file, is_writer(*handle))));
         // The kernel knows the mounted directory without a lookup.
-        self.inodes.count_answer(self.root);
+        self.inodes.count_lookup(self.root);
     }
 
     pub fn id(&self, ino: INodeNo) -> FileId {
@@ -102,8 +102,8 @@ impl KernelView {
         &self.inodes
     }
 
-    pub fn moved_names(&self) -> &MovedNames {
-        &self.moved_names
+    pub fn recent_names(&self) -> &RecentNames {
+        &self.recent_names
     }
 
     pub fn repeated_getattr(&self) -> &RepeatedGetattr {

@@ -25,7 +25,7 @@ use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 /// When the mount is about to end, written data is sent this often.
-const SENT_EVERY: Duration = Duration::from_secs(1);
+const FLUSH_EVERY: Duration = Duration::from_secs(1);
 
 pub struct Worker {
     link: Arc<Link>,
@@ -35,7 +35,7 @@ pub struct Worker {
 }
 
 /// A worker that is prepared, and waits for the keeper's command to serve.
-struct Ready {
+struct PreparedWorker {
     client: Client,
     mount: Arc<Mount>,
     admission: Arc<Admission>,
@@ -98,12 +98,12 @@ impl Worker {
     ) -> LocalBoxFuture<'a, io::Result<()>> {
         // Without generics, so that the mount is compiled in this crate and not in its caller.
         Box::pin(async move {
-            let mut orders = self.orders()?;
+            let mut commands = self.commands()?;
             let ready = self.prepare(client, point, &options).await?;
             let refuses_resent = loop {
-                match orders.recv().await.unwrap_or(link::STOP) {
+                match commands.recv().await.unwrap_or(link::STOP) {
                     link::STOP => return ready.mount.end().await,
-                    order @ (link::SERVE | link::SERVE_ONLY_NEW) => break order == link::SERVE_ONLY_NEW,
+                    command @ (link::SERVE | link::SERVE_ONLY_NEW) => break command == link::SERVE_ONLY_NEW,
                     _ => {}
                 }
             };
@@ -111,21 +111,21 @@ impl Worker {
             ready.mount.resume(&self.journal, &mut inherited).await.map_err(io::Error::other)?;
             ready.admission.resume(&mut inherited, refuses_resent);
             serving();
-            self.run(ready, options.cache, orders).await
+            self.run(ready, options.cache, commands).await
         })
     }
 
     /// Starts a thread that forwards the codes of the keeper's messages to a channel.
-    fn orders(&self) -> io::Result<UnboundedReceiver<u8>> {
-        let ((sender, orders), link) = (unbounded_channel(), self.link.clone());
+    fn commands(&self) -> io::Result<UnboundedReceiver<u8>> {
+        let ((sender, commands), link) = (unbounded_channel(), self.link.clone());
         let forward =
             move || while link.receive().is_some_and(|message| sender.send(message.code).is_ok()) {};
         std::thread::Builder::new().name("keeper".into()).spawn(forward)?;
-        Ok(orders)
+        Ok(commands)
     }
 
     /// Performs the fallible setup while the old worker still serves, then sends `READY` to the keeper.
-    async fn prepare(&self, client: Client, point: &Path, options: &Options) -> io::Result<Ready> {
+    async fn prepare(&self, client: Client, point: &Path, options: &Options) -> io::Result<PreparedWorker> {
         let known = self.origin()?;
         let path =
             known.as_ref().map_or_else(|| options.root.clone(), |origin| inode_path(origin.identity.root_id));
@@ -171,39 +171,43 @@ impl Worker {
         self.link.send(link::READY, "", device.as_slice())?;
         // From now on only the keeper unmounts.
         std::mem::forget(new_mount);
-        Ok(Ready { client, mount, admission, session })
+        Ok(PreparedWorker { client, mount, admission, session })
     }
 
-    async fn run(&self, ready: Ready, cache: Cache, mut orders: UnboundedReceiver<u8>) -> io::Result<()> {
-        let Ready { client, mount, admission, session } = ready;
+    async fn run(
+        &self,
+        ready: PreparedWorker,
+        cache: Cache,
+        mut commands: UnboundedReceiver<u8>,
+    ) -> io::Result<()> {
+        let PreparedWorker { client, mount, admission, session } = ready;
         let mut tasks = tokio::task::JoinSet::new();
         tasks.spawn(mount.clone().keep_orphans());
-        tasks.spawn(mount.clone().settle_files());
+        tasks.spawn(mount.clone().lower_marks_periodically());
         if cache == Cache::Strict {
-            tasks.spawn(mount.clone().watch_paged_files());
+            tasks.spawn(mount.clone().revalidate_cached_files());
         }
         let mut served = tokio::task::spawn_blocking(move || session.run());
-        self.link.send(link::SERVING, "", &[]).unwrap_or_else(|error| self.leave(Err(error)));
+        self.link.send(link::SERVING, "", &[]).unwrap_or_else(|error| self.exit(Err(error)));
         loop {
-            let order = tokio::select! {
+            let command = tokio::select! {
                 served = &mut served => match served.map_err(io::Error::other).flatten() {
                     Ok(()) => break,
-                    failed => self.leave(failed),
+                    failed => self.exit(failed),
                 },
-                order = orders.recv() => order.unwrap_or(link::STOP),
+                command = commands.recv() => command.unwrap_or(link::STOP),
             };
-            match order {
+            match command {
                 link::STOP => break,
-                link::SEND_FILES => _ = tasks.spawn(send_files(client.clone())),
-                link::HAND_OVER => match hand_over::come_to_rest(&mount, &admission).await {
+                link::FLUSH_EAGERLY => _ = tasks.spawn(flush_periodically(client.clone())),
+                link::HAND_OVER => match hand_over::quiesce(&mount, &admission).await {
                     Ok(_closed) => {
                         mount.hand_over().await;
-                        self.leave(Ok(()));
+                        self.exit(Ok(()));
                     }
-                    Err(why) => self
-                        .link
-                        .send(link::REFUSED, &why, &[])
-                        .unwrap_or_else(|error| self.leave(Err(error))),
+                    Err(why) => {
+                        self.link.send(link::REFUSED, &why, &[]).unwrap_or_else(|error| self.exit(Err(error)))
+                    }
                 },
                 _ => {}
             }
@@ -214,7 +218,7 @@ impl Worker {
 
     /// Ends the process, and leaves the mount to the next worker. Nothing may be dropped: records would leave the journal, and
     /// waiting requests would be answered with errors.
-    fn leave(&self, outcome: io::Result<()>) -> ! {
+    fn exit(&self, outcome: io::Result<()>) -> ! {
         if let Err(error) = &outcome {
             self.report(&error.to_string());
         }
@@ -222,9 +226,9 @@ impl Worker {
     }
 }
 
-async fn send_files(client: Client) {
+async fn flush_periodically(client: Client) {
     loop {
         client.send_open_files();
-        tokio::time::sleep(SENT_EVERY).await;
+        tokio::time::sleep(FLUSH_EVERY).await;
     }
 }

@@ -12,11 +12,11 @@ use kube::ResourceExt;
 use kube::api::PostParams;
 
 /// Selects the pods that have a node, and have not ended.
-const PLACED: &str = "spec.nodeName!%3D,status.phase!%3DSucceeded,status.phase!%3DFailed";
+const SCHEDULED_PODS: &str = "spec.nodeName!%3D,status.phase!%3DSucceeded,status.phase!%3DFailed";
 
 /// A scheduled pod that uses PersistentVolumeClaims.
 #[derive(Clone, Debug, PartialEq)]
-pub struct User {
+pub struct ClaimUser {
     node: String,
     is_running: bool,
     created: Option<Time>,
@@ -24,8 +24,8 @@ pub struct User {
     uses: Vec<(Key, bool)>,
 }
 
-impl User {
-    pub fn of(pod: Pod) -> Option<User> {
+impl ClaimUser {
+    pub fn of(pod: Pod) -> Option<ClaimUser> {
         let (Key { namespace, name }, spec) = (Key::of(&pod), pod.spec?);
         let uses = spec.volumes?.into_iter().filter_map(|volume| {
             let (name, only_reads) = match (volume.persistent_volume_claim, volume.ephemeral) {
@@ -36,7 +36,7 @@ impl User {
             Some((Key { namespace: namespace.clone(), name }, only_reads))
         });
         let is_running = pod.status.and_then(|status| status.phase).as_deref() == Some("Running");
-        let user = User {
+        let user = ClaimUser {
             uses: uses.collect(),
             node: spec.node_name?,
             is_running,
@@ -45,8 +45,8 @@ impl User {
         (!user.uses.is_empty()).then_some(user)
     }
 
-    pub fn selection(namespace: Option<&str>) -> Selection<Pod, User> {
-        Selection::new(namespace, PLACED, User::of)
+    pub fn selection(namespace: Option<&str>) -> Selection<Pod, ClaimUser> {
+        Selection::new(namespace, SCHEDULED_PODS, ClaimUser::of)
     }
 
     pub fn claims(&self) -> Vec<Key> {
@@ -56,9 +56,9 @@ impl User {
 
 /// The assignment that the volume's Secret should contain. A node keeps the volume as long as one of its pods
 /// uses it.
-pub fn wanted(volume: &Volume, present: &Assignment, users: &[User]) -> Assignment {
+pub fn desired(volume: &Volume, present: &Assignment, users: &[ClaimUser]) -> Assignment {
     let (claim, admits_readers) = (volume::claim_key(&volume.object), volume.has_mode("ReadOnlyMany"));
-    let needs_it = |user: &&User| {
+    let needs_it = |user: &&ClaimUser| {
         user.uses
             .iter()
             .any(|(key, only_reads)| Some(key) == claim.as_ref() && !(*only_reads && admits_readers))
@@ -95,9 +95,11 @@ pub async fn assign(context: &Context, volume: &Volume, secret: &Secret) -> anyh
     let secret = if present.is_open { write(Some(&closed), secret.clone()).await? } else { secret.clone() };
     // Every admitted pod was scheduled before the assignment was closed, so this list includes it.
     let namespace = volume::claim_key(&volume.object).map(|claim| claim.namespace);
-    let users =
-        User::selection(namespace.as_deref()).list(&kubernetes.client()).await.context("list the pods")?;
-    let wanted = wanted(volume, &closed, &Vec::from_iter(users.into_values()));
+    let users = ClaimUser::selection(namespace.as_deref())
+        .list(&kubernetes.client())
+        .await
+        .context("list the pods")?;
+    let wanted = desired(volume, &closed, &Vec::from_iter(users.into_values()));
     write(Some(&wanted), secret).await?;
     tracing::info!(node = wanted.node, is_open = wanted.is_open, "{}: named its node", volume.name);
     Ok(())

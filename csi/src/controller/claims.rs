@@ -16,10 +16,10 @@ pub const SNAPSHOT_GROUP: &str = "snapshot.storage.k8s.io";
 /// Kubernetes sets this when no existing volume fits a claim.
 pub const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 /// Kubernetes and its quotas prefer this annotation to `storageClassName`.
-pub const OLD_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
+pub const LEGACY_CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 /// Prefix of the finalizer that protects a clone's source until the copy is complete. The new volume's name
 /// follows.
-pub const CLONED_TO: &str = "cairn/clone-";
+pub const CLONE_FINALIZER_PREFIX: &str = "cairn/clone-";
 /// Default mode of a volume's directory. Pods run as any user; the credential controls access, not the mode.
 const MODE_DEFAULT: u32 = 0o777;
 
@@ -33,7 +33,7 @@ pub enum Source {
 
 /// A validated claim, with the parameters for provisioning its volume.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Order {
+pub struct VolumeRequest {
     pub name: String,
     pub claim: PersistentVolumeClaim,
     pub class: StorageClass,
@@ -44,14 +44,14 @@ pub struct Order {
     pub source: Option<Source>,
 }
 
-impl Order {
+impl VolumeRequest {
     /// `bound` finds the volume of another claim in the same namespace, by that claim's name.
     pub fn of<'a>(
         name: String,
         claim: &PersistentVolumeClaim,
         class: &StorageClass,
         bound: impl Fn(&str) -> Option<&'a Volume>,
-    ) -> anyhow::Result<Order> {
+    ) -> anyhow::Result<VolumeRequest> {
         let spec = claim.spec.as_ref().context("the claim is empty")?;
         ensure!(
             spec.volume_mode.as_deref() != Some("Block"),
@@ -65,7 +65,7 @@ impl Order {
         ensure!(attributes.is_empty(), "volumeAttributesClassName is not supported: leave it out");
         let size = requested(claim).context("the claim requests no storage")?.clone();
         let bytes = quantity::bytes(&size)?;
-        let mut order = Order {
+        let mut request = VolumeRequest {
             name,
             claim: claim.clone(),
             class: class.clone(),
@@ -75,8 +75,8 @@ impl Order {
             mode: MODE_DEFAULT,
             source: source(claim, spec, bytes, bound)?,
         };
-        order.apply(class).with_context(|| format!("StorageClass {}", class.name_any()))?;
-        Ok(order)
+        request.apply(class).with_context(|| format!("StorageClass {}", class.name_any()))?;
+        Ok(request)
     }
 
     fn apply(&mut self, class: &StorageClass) -> anyhow::Result<()> {
@@ -123,13 +123,13 @@ pub fn is_waiting(claim: &PersistentVolumeClaim) -> bool {
 }
 
 /// Whether this driver is, or was, asked to make the volume of a claim.
-pub fn asks(claim: &PersistentVolumeClaim, driver: &str) -> bool {
+pub fn names_provisioner(claim: &PersistentVolumeClaim, driver: &str) -> bool {
     claim.annotations().get(PROVISIONER).is_some_and(|asked| asked == driver)
 }
 
 pub fn class_name(claim: &PersistentVolumeClaim) -> Option<&str> {
     let named = || claim.spec.as_ref()?.storage_class_name.as_ref();
-    claim.annotations().get(OLD_CLASS).or_else(named).map(String::as_str)
+    claim.annotations().get(LEGACY_CLASS_ANNOTATION).or_else(named).map(String::as_str)
 }
 
 /// Whether the claim's data source belongs to a volume populator, which creates and fills a claim of its own.
@@ -153,7 +153,8 @@ pub fn source_key(claim: &PersistentVolumeClaim) -> Option<Key> {
 
 /// The names of the volumes being cloned from this claim, according to its finalizers.
 pub fn clones_of(claim: &PersistentVolumeClaim) -> impl Iterator<Item = String> {
-    let names = claim.finalizers().iter().filter_map(|finalizer| finalizer.strip_prefix(CLONED_TO));
+    let names =
+        claim.finalizers().iter().filter_map(|finalizer| finalizer.strip_prefix(CLONE_FINALIZER_PREFIX));
     names.filter(|name| volume::is_name(name)).map(String::from)
 }
 

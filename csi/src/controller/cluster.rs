@@ -19,7 +19,7 @@ pub struct Cluster {
 }
 
 /// `None` if the file, snapshot or member does not exist.
-pub fn found<T>(result: client::Result<T>) -> client::Result<Option<T>> {
+pub fn if_exists<T>(result: client::Result<T>) -> client::Result<Option<T>> {
     match result {
         Err(error) if matches!(error.code(), Some(Code::NotFound | Code::NoSuchFileId)) => Ok(None),
         result => result.map(Some),
@@ -90,7 +90,7 @@ impl Cluster {
 
     /// The names and ids in a directory, which need not exist.
     pub async fn entries(&self, path: &str) -> client::Result<Vec<(String, FileId)>> {
-        let entries = found(self.client.list(path.as_bytes()).await)?.unwrap_or_default();
+        let entries = if_exists(self.client.list(path.as_bytes()).await)?.unwrap_or_default();
         Ok(entries
             .into_iter()
             .filter_map(|entry| Some((String::from_utf8(entry.name).ok()?, entry.attr.file)))

@@ -12,64 +12,64 @@ const STUCK_AFTER: Duration = Duration::from_secs(300);
 
 /// The figures that the main loop reports after each iteration.
 #[derive(Clone, Copy, Default)]
-pub struct Figures {
+pub struct LoopStats {
     pub has_lists: bool,
     pub volumes: usize,
     pub failing: usize,
 }
 
-struct Known {
-    turned: Instant,
-    figures: Figures,
+struct HealthState {
+    last_iteration: Instant,
+    stats: LoopStats,
     /// Why the cluster or the API server cannot be used, if that is so.
-    trouble: Option<String>,
+    connection_error: Option<String>,
 }
 
 #[derive(Clone)]
-pub struct Condition(Arc<Mutex<Known>>);
+pub struct Health(Arc<Mutex<HealthState>>);
 
-impl Condition {
-    pub fn new() -> Condition {
-        let trouble = Some("the masters have not answered yet".into());
-        Condition(Arc::new(Mutex::new(Known {
-            turned: Instant::now(),
-            figures: Figures::default(),
-            trouble,
+impl Health {
+    pub fn new() -> Health {
+        let connection_error = Some("the masters have not answered yet".into());
+        Health(Arc::new(Mutex::new(HealthState {
+            last_iteration: Instant::now(),
+            stats: LoopStats::default(),
+            connection_error,
         })))
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
+    fn state(&self) -> MutexGuard<'_, HealthState> {
         self.0.lock().expect("never poisoned")
     }
 
-    pub fn on_turn(&self, figures: Figures) {
-        let mut known = self.known();
-        (known.turned, known.figures) = (Instant::now(), figures);
+    pub fn on_iteration(&self, stats: LoopStats) {
+        let mut state = self.state();
+        (state.last_iteration, state.stats) = (Instant::now(), stats);
     }
 
     /// Sets or clears the connection error. Returns whether it has changed.
-    pub fn set_trouble(&self, trouble: Option<String>) -> bool {
-        std::mem::replace(&mut self.known().trouble, trouble.clone()) != trouble
+    pub fn set_connection_error(&self, connection_error: Option<String>) -> bool {
+        std::mem::replace(&mut self.state().connection_error, connection_error.clone()) != connection_error
     }
 
     pub fn ready(&self) -> Result<(), String> {
-        let known = self.known();
+        let state = self.state();
         let lacks_lists =
-            (!known.figures.has_lists).then(|| "the API server has not sent all lists yet".into());
-        known.trouble.clone().or(lacks_lists).map_or(Ok(()), Err)
+            (!state.stats.has_lists).then(|| "the API server has not sent all lists yet".into());
+        state.connection_error.clone().or(lacks_lists).map_or(Ok(()), Err)
     }
 
     /// Serves `/healthz`, `/readyz` and `/metrics`.
     pub fn serve(self, address: SocketAddr) -> std::io::Result<()> {
         let routes = move |request: &http::Request| {
-            if request.path == "/healthz" && self.known().turned.elapsed() > STUCK_AFTER {
+            if request.path == "/healthz" && self.state().last_iteration.elapsed() > STUCK_AFTER {
                 return Response::text(503, "the main loop is stuck");
             }
             let export = |page: &mut common::metrics::Page| {
-                let figures = self.known().figures;
+                let stats = self.state().stats;
                 page.add(&CSI_READY, &[], u8::from(self.ready().is_ok()));
-                page.add(&CSI_VOLUMES, &[], figures.volumes);
-                page.add(&CSI_FAILING, &[], figures.failing);
+                page.add(&CSI_VOLUMES, &[], stats.volumes);
+                page.add(&CSI_FAILING, &[], stats.failing);
             };
             // Hide the reason: it can name Secrets and addresses, and any pod can reach this endpoint.
             let ready = || self.ready().map_err(|_| "not ready: the log of this pod says why".into());

@@ -1,7 +1,7 @@
 //! Makes the directory of a volume and its PersistentVolume.
 
-use super::claims::{self, CLONED_TO, Order, Source};
-use super::cluster::found;
+use super::claims::{self, CLONE_FINALIZER_PREFIX, Source, VolumeRequest};
+use super::cluster::if_exists;
 use super::kubernetes::is_unchanged;
 use super::lists::{self, Key, Selection};
 use super::volume::{self, Handle, OWNER, SnapshotHandle, Volume};
@@ -26,17 +26,17 @@ fn snapshot_name(attempt: &str) -> String {
     format!("clone-{attempt}")
 }
 
-pub async fn create(context: &Context, order: &Order) -> anyhow::Result<()> {
+pub async fn create(context: &Context, request: &VolumeRequest) -> anyhow::Result<()> {
     let Context { kubernetes, cluster, layout } = context;
-    let attempt = format!("{}.{:08x}", order.name, rand::random::<u32>());
-    let source = match &order.source {
+    let attempt = format!("{}.{:08x}", request.name, rand::random::<u32>());
+    let source = match &request.source {
         Some(Source::Volume(volume)) => {
             if layout.guards_claims() {
-                protect(context, order).await?;
+                protect(context, request).await?;
             }
             Some(SnapshotHandle { volume: *volume, name: snapshot_name(&attempt) })
         }
-        Some(Source::Snapshot(name)) => Some(snapshots::find(context, order, name).await?),
+        Some(Source::Snapshot(name)) => Some(snapshots::find(context, request, name).await?),
         None => None,
     };
     source.iter().try_for_each(|source| cluster.check(source.volume))?;
@@ -47,9 +47,9 @@ pub async fn create(context: &Context, order: &Order) -> anyhow::Result<()> {
         cluster: cluster.client().cluster_id(),
         directory: made.context("make the directory")?.file,
     };
-    kubernetes.step(&attempt, "made the directory");
-    if let Err(error) = fill(context, order, handle, source).await {
-        if let Err(error) = sweep(context, &attempt).await {
+    kubernetes.log_step(&attempt, "made the directory");
+    if let Err(error) = fill(context, request, handle, source).await {
+        if let Err(error) = remove_attempt(context, &attempt).await {
             tracing::warn!(
                 attempt,
                 error = format!("{error:#}"),
@@ -59,23 +59,27 @@ pub async fn create(context: &Context, order: &Order) -> anyhow::Result<()> {
         return Err(error);
     }
     // From here on the new directory must not be removed, since a request that seems to have failed can still take effect.
-    let volume = layout.describe(order, handle, kubernetes.namespace());
+    let volume = layout.persistent_volume(request, handle, kubernetes.namespace());
     kubernetes
         .volumes()
         .create(&PostParams::default(), &volume)
         .await
         .context("create the PersistentVolume")?;
-    kubernetes.step(&order.name, "created the PersistentVolume");
+    kubernetes.log_step(&request.name, "created the PersistentVolume");
     kubernetes
-        .inform(&order.claim.object_ref(&()), "ProvisioningSucceeded", &format!("made volume {}", order.name))
+        .add_normal_event(
+            &request.claim.object_ref(&()),
+            "ProvisioningSucceeded",
+            &format!("made volume {}", request.name),
+        )
         .await;
     Ok(())
 }
 
 /// Keeps the source of a clone from being deleted, until `unprotect`.
-async fn protect(context: &Context, order: &Order) -> anyhow::Result<()> {
-    let key = claims::source_key(&order.claim).context("the claim has no source")?;
-    let finalizer = format!("{CLONED_TO}{}", order.name);
+async fn protect(context: &Context, request: &VolumeRequest) -> anyhow::Result<()> {
+    let key = claims::source_key(&request.claim).context("the claim has no source")?;
+    let finalizer = format!("{CLONE_FINALIZER_PREFIX}{}", request.name);
     for _ in 0..CONFLICTS_MAX {
         let source: PersistentVolumeClaim =
             lists::get(&context.kubernetes.client(), &key).await?.context("the source has been deleted")?;
@@ -86,7 +90,7 @@ async fn protect(context: &Context, order: &Order) -> anyhow::Result<()> {
         if set_finalizers(context, &source, [source.finalizers(), std::slice::from_ref(&finalizer)].concat())
             .await?
         {
-            context.kubernetes.step(&order.name, "protected the source");
+            context.kubernetes.log_step(&request.name, "protected the source");
             return Ok(());
         }
     }
@@ -97,14 +101,19 @@ async fn protect(context: &Context, order: &Order) -> anyhow::Result<()> {
 /// claim exists, so the listing cannot miss that claim.
 pub async fn unprotect(context: &Context, source: &PersistentVolumeClaim) -> anyhow::Result<()> {
     let finalizer = |claim| {
-        Some(format!("{CLONED_TO}{}", volume::name_for(&claim).filter(|_| claims::is_waiting(&claim))?))
+        Some(format!(
+            "{CLONE_FINALIZER_PREFIX}{}",
+            volume::name_for(&claim).filter(|_| claims::is_waiting(&claim))?
+        ))
     };
     let waiting = Selection::new(source.namespace().as_deref(), "", finalizer);
     let needed = BTreeSet::from_iter(
         waiting.list(&context.kubernetes.client()).await.context("list the claims")?.into_values(),
     );
-    let kept =
-        source.finalizers().iter().filter(|name| !name.starts_with(CLONED_TO) || needed.contains(*name));
+    let kept = source
+        .finalizers()
+        .iter()
+        .filter(|name| !name.starts_with(CLONE_FINALIZER_PREFIX) || needed.contains(*name));
     let kept = kept.cloned().collect();
     set_finalizers(context, source, kept).await.map(drop)
 }
@@ -125,30 +134,30 @@ async fn set_finalizers(
 
 async fn fill(
     context: &Context,
-    order: &Order,
+    request: &VolumeRequest,
     handle: Handle,
     source: Option<SnapshotHandle>,
 ) -> anyhow::Result<()> {
     let (client, path) = (context.cluster.client(), handle.inode_path());
-    if order.policy != Policy::default() {
-        client.set_policy(&path, order.policy.clone()).await.context("set the policy")?;
+    if request.policy != Policy::default() {
+        client.set_policy(&path, request.policy.clone()).await.context("set the policy")?;
     }
     client
-        .change(path.clone(), Changes { mode: Some(order.mode), ..Changes::default() })
+        .change(path.clone(), Changes { mode: Some(request.mode), ..Changes::default() })
         .await
         .context("set the mode")?;
     if let Some(source) = source {
         let (volume, is_clone) =
-            (source.volume.inode_path(), matches!(order.source, Some(Source::Volume(_))));
+            (source.volume.inode_path(), matches!(request.source, Some(Source::Volume(_))));
         if is_clone {
             client
                 .take_snapshot(&volume, source.name.as_bytes())
                 .await
                 .context("take a snapshot of the source")?;
-            context.kubernetes.step(&order.name, "took a snapshot of the source");
+            context.kubernetes.log_step(&request.name, "took a snapshot of the source");
         }
-        copy(context, order, &source, handle).await?;
-        context.kubernetes.step(&order.name, "copied the source");
+        copy(context, request, &source, handle).await?;
+        context.kubernetes.log_step(&request.name, "copied the source");
         if is_clone {
             client
                 .delete_snapshot(&volume, source.name.as_bytes())
@@ -157,13 +166,18 @@ async fn fill(
         }
     }
     // Set the quota after the copy, since open files of the source may have exceeded the same quota a little.
-    client.set_quota(&path, order.quota).await.context("set the quota")?;
-    context.kubernetes.step(&order.name, "set the quota");
+    client.set_quota(&path, request.quota).await.context("set the quota")?;
+    context.kubernetes.log_step(&request.name, "set the quota");
     Ok(())
 }
 
 /// Copies a snapshot, with the attributes of its top directory.
-async fn copy(context: &Context, order: &Order, source: &SnapshotHandle, to: Handle) -> anyhow::Result<()> {
+async fn copy(
+    context: &Context,
+    request: &VolumeRequest,
+    source: &SnapshotHandle,
+    to: Handle,
+) -> anyhow::Result<()> {
     let (client, credential) = (context.cluster.client(), context.cluster.credential_file()?);
     let all = client.usage(source.path().as_bytes()).await.context("look at the source")?.entries;
     let mut command = tokio::process::Command::new(crate::cairn_program()?);
@@ -176,39 +190,45 @@ async fn copy(context: &Context, order: &Order, source: &SnapshotHandle, to: Han
         }
         if let Ok(usage) = client.usage(&to.inode_path()).await {
             let progress = format!("copied {} of {all} files and directories", usage.entries);
-            context.kubernetes.inform(&order.claim.object_ref(&()), "Provisioning", &progress).await;
+            context
+                .kubernetes
+                .add_normal_event(&request.claim.object_ref(&()), "Provisioning", &progress)
+                .await;
         }
     };
-    let said = String::from_utf8_lossy(&output.stderr)
+    let printed = String::from_utf8_lossy(&output.stderr)
         .replace(&source.path(), "")
         .replace(&format!("@{}", to.directory), "");
-    ensure!(output.status.success(), "copy the source ({}): {}", output.status, last_error(&said));
+    ensure!(output.status.success(), "copy the source ({}): {}", output.status, last_error(&printed));
     Ok(())
 }
 
 /// The tail of the last error message of `cairn cp`. The cause comes last, after a path that can be long.
-fn last_error(said: &str) -> &str {
-    let line =
-        said.lines().rfind(|line| line.matches(": ").count() > 1).or(said.lines().last()).unwrap_or_default();
+fn last_error(printed: &str) -> &str {
+    let line = printed
+        .lines()
+        .rfind(|line| line.matches(": ").count() > 1)
+        .or(printed.lines().last())
+        .unwrap_or_default();
     &line[line.ceil_char_boundary(line.len().saturating_sub(ERROR_BYTES_MAX))..]
 }
 
-pub async fn place(context: &Context, attempt: &str, volume: &Volume) -> anyhow::Result<()> {
+pub async fn move_into_place(context: &Context, attempt: &str, volume: &Volume) -> anyhow::Result<()> {
     context.cluster.check(volume.handle)?;
     let uid = volume.object.uid();
     let patch = Patch::Merge(json!({"metadata": {"uid": uid, "annotations": {OWNER: uid}}}));
     let patched = context.kubernetes.volumes().patch(&volume.name, &PatchParams::default(), &patch).await;
     patched.context("annotate the PersistentVolume")?;
-    context.kubernetes.step(&volume.name, "named the owner");
+    context.kubernetes.log_step(&volume.name, "named the owner");
     let from = format!("{}/{attempt}", context.layout.attempts());
     let renamed = context.cluster.client().rename(from.as_bytes(), volume.path.as_bytes(), false).await;
     renamed.with_context(|| format!("rename the new directory to {}", volume.path))?;
-    context.kubernetes.step(&volume.name, "renamed the directory");
+    context.kubernetes.log_step(&volume.name, "renamed the directory");
     Ok(())
 }
 
 /// Removes an unfinished volume. Its snapshot is deleted first, since only the directory's name leads to it.
-pub async fn sweep(context: &Context, attempt: &str) -> anyhow::Result<()> {
+pub async fn remove_attempt(context: &Context, attempt: &str) -> anyhow::Result<()> {
     let (client, name) = (context.cluster.client(), snapshot_name(attempt));
     for snapshot in client.snapshots().await?.iter().filter(|snapshot| snapshot.name == name.as_bytes()) {
         client
@@ -219,7 +239,7 @@ pub async fn sweep(context: &Context, attempt: &str) -> anyhow::Result<()> {
     // Bypass the trash: the directory holds only copies, and a clone that keeps failing would fill the trash.
     let no_trash = Policy { trash: Some(false), ..Policy::default() };
     client.set_policy(context.layout.attempts().as_bytes(), no_trash).await?;
-    found(client.unlink(format!("{}/{attempt}", context.layout.attempts()).as_bytes(), true).await)?;
-    context.kubernetes.step(attempt, "removed the unfinished directory");
+    if_exists(client.unlink(format!("{}/{attempt}", context.layout.attempts()).as_bytes(), true).await)?;
+    context.kubernetes.log_step(attempt, "removed the unfinished directory");
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Gives each volume a client that is limited to its directory, and keeps the Secrets of all clients usable.
 
 use super::Context;
-use super::cluster::{Cluster, found, temporary_file};
+use super::cluster::{Cluster, if_exists, temporary_file};
 use super::volume::Volume;
 use crate::credential::{self, ENTRY, KIND};
 use crate::one_node::Assignment;
@@ -22,7 +22,7 @@ const KEY: &str = "key";
 
 /// Registers a client for the volume, and stores its credential in the Secret. An earlier client stays
 /// registered, since mounts may use it.
-pub async fn admit(context: &Context, volume: &Volume) -> anyhow::Result<()> {
+pub async fn issue_credential(context: &Context, volume: &Volume) -> anyhow::Result<()> {
     let Context { kubernetes, cluster, .. } = context;
     cluster.check(volume.handle)?;
     let mut secret = match kubernetes.secrets().get_opt(&volume.name).await? {
@@ -34,7 +34,7 @@ pub async fn admit(context: &Context, volume: &Volume) -> anyhow::Result<()> {
                 .create(&PostParams::default(), &begun)
                 .await
                 .context("create the Secret")?;
-            kubernetes.step(&volume.name, "stored a new key");
+            kubernetes.log_step(&volume.name, "stored a new key");
             begun
         }
     };
@@ -51,7 +51,7 @@ pub async fn admit(context: &Context, volume: &Volume) -> anyhow::Result<()> {
         ms: None,
     };
     let (_, mut file) = cluster.client().admit_with_key(&name, role, &key).await.context("add a client")?;
-    kubernetes.step(&volume.name, "added a client");
+    kubernetes.log_step(&volume.name, "added a client");
     file.path = Some(volume.path.clone());
     // The administrator's file may have names or routers by which pods reach the masters.
     add_masters(&mut file, cluster.client().masters());
@@ -75,19 +75,19 @@ async fn store(context: &Context, mut secret: Secret, file: &ClientFile) -> anyh
     secret.data.get_or_insert_default().insert(ENTRY.into(), ByteString(toml::to_string(file)?.into()));
     let replaced = context.kubernetes.secrets().replace(&name, &PostParams::default(), &secret).await;
     replaced.with_context(|| format!("change Secret {name}"))?;
-    context.kubernetes.step(&name, "stored the credential");
+    context.kubernetes.log_step(&name, "stored the credential");
     Ok(())
 }
 
-/// Removes the clients that `admit` has added.
+/// Removes the clients that `issue_credential` has added.
 pub async fn remove_clients(context: &Context, volume: &Volume) -> anyhow::Result<()> {
     let (client, prefix) = (context.cluster.client(), format!("{}.", volume.name));
     for member in client.members().await.context("list the clients")? {
         if member.name.starts_with(&prefix)
             && member.rights.is_some_and(|rights| rights.root == volume.handle.directory)
         {
-            found(client.remove_member(member.who).await).context("remove the client")?;
-            context.kubernetes.step(&volume.name, "removed a client");
+            if_exists(client.remove_member(member.who).await).context("remove the client")?;
+            context.kubernetes.log_step(&volume.name, "removed a client");
         }
     }
     Ok(())
@@ -95,7 +95,7 @@ pub async fn remove_clients(context: &Context, volume: &Volume) -> anyhow::Resul
 
 /// The credential file in a Secret, if it needs renewal: it belongs to this cluster, and lacks a master's
 /// address or a current certificate.
-pub fn due(cluster: &Cluster, secret: &Secret) -> Option<ClientFile> {
+pub fn due_for_renewal(cluster: &Cluster, secret: &Secret) -> Option<ClientFile> {
     credential::of_secret(secret).ok().filter(|file| {
         let lacks_master = cluster.masters().iter().any(|address| !file.masters.contains(address));
         file.cluster == cluster.client().cluster_id().to_string()
@@ -107,8 +107,9 @@ pub fn due(cluster: &Cluster, secret: &Secret) -> Option<ClientFile> {
 /// last: while it is old, the masters refuse to finish a rotation of the authority.
 pub async fn renew_all(context: &Context, own: &str, secrets: &[Secret]) -> anyhow::Result<()> {
     let cluster = &context.cluster;
-    let due = |secret: &Secret| Some((secret.clone(), due(cluster, secret)?));
-    let others: Vec<_> = secrets.iter().filter(|secret| secret.name_any() != own).filter_map(due).collect();
+    let needs_renewal = |secret: &Secret| Some((secret.clone(), due_for_renewal(cluster, secret)?));
+    let others: Vec<_> =
+        secrets.iter().filter(|secret| secret.name_any() != own).filter_map(needs_renewal).collect();
     let mut outcome = Ok(());
     if !others.is_empty() {
         let members: BTreeSet<PublicKey> =
@@ -125,7 +126,7 @@ pub async fn renew_all(context: &Context, own: &str, secrets: &[Secret]) -> anyh
         }
     }
     outcome?;
-    match context.kubernetes.secrets().get_opt(own).await?.as_ref().and_then(due) {
+    match context.kubernetes.secrets().get_opt(own).await?.as_ref().and_then(needs_renewal) {
         Some((secret, file)) => renew(context, secret, file).await,
         None => Ok(()),
     }

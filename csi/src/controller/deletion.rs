@@ -1,6 +1,6 @@
 //! Deletes volumes. Their files go to the trash.
 
-use super::cluster::found;
+use super::cluster::if_exists;
 use super::kubernetes::is_unchanged;
 use super::volume::{self, FINALIZER, Volume};
 use super::{Context, credentials, kubernetes};
@@ -19,25 +19,25 @@ pub async fn delete(context: &Context, volume: &Volume) -> anyhow::Result<()> {
     let (object, name) = (&volume.object, &volume.name);
     if !volume.owns_directory() {
         ensure!(
-            found(cluster.client().lookup(volume.path.as_bytes()).await)?.is_none(),
-            volume.why_it_stays()
+            if_exists(cluster.client().lookup(volume.path.as_bytes()).await)?.is_none(),
+            volume.not_owner_message()
         );
         return terminate(context, object).await.map(drop);
     }
     if object.metadata.deletion_timestamp.is_none() && !volume.has_finalizer() {
-        return guard(context, object).await;
+        return add_finalizer(context, object).await;
     }
     if !terminate(context, object).await? {
         return Ok(());
     }
     if object.metadata.deletion_timestamp.is_none() {
         // The next round continues with the updated object.
-        kubernetes.step(name, "began to delete the PersistentVolume");
+        kubernetes.log_step(name, "began to delete the PersistentVolume");
         return Ok(());
     }
     credentials::remove_clients(context, volume).await?;
     // Leave the directory alone if an administrator has moved it.
-    let there = found(cluster.client().lookup(volume.path.as_bytes()).await)?;
+    let there = if_exists(cluster.client().lookup(volume.path.as_bytes()).await)?;
     if there.is_some_and(|there| there.file == volume.handle.directory) {
         // Check again that the PersistentVolume is unchanged, since the lookup may have taken long.
         if !terminate(context, object).await? {
@@ -46,10 +46,11 @@ pub async fn delete(context: &Context, volume: &Volume) -> anyhow::Result<()> {
         delete_directory(context, volume).await.with_context(|| format!("delete {}", volume.path))?;
     }
     if volume.has_secret_in(kubernetes.namespace()) {
-        let deleted = kubernetes::found(kubernetes.secrets().delete(name, &DeleteParams::default()).await);
-        deleted.context("delete the Secret")?.inspect(|_| kubernetes.step(name, "deleted the Secret"));
+        let deleted =
+            kubernetes::if_exists(kubernetes.secrets().delete(name, &DeleteParams::default()).await);
+        deleted.context("delete the Secret")?.inspect(|_| kubernetes.log_step(name, "deleted the Secret"));
     }
-    release(context, object).await
+    remove_finalizer(context, object).await
 }
 
 /// Asks Kubernetes to delete the object, which its finalizer delays. Returns false if it has changed since it was listed.
@@ -67,18 +68,18 @@ async fn delete_directory(context: &Context, volume: &Volume) -> anyhow::Result<
             let deleted = context.layout.deleted();
             context.cluster.make_directories(&deleted).await?;
             client.rename(path, format!("{deleted}/{}", volume.name).as_bytes(), false).await?;
-            context.kubernetes.step(&volume.name, "moved the directory aside, since it has snapshots");
+            context.kubernetes.log_step(&volume.name, "moved the directory aside, since it has snapshots");
         }
-        unlinked => unlinked.map(|()| context.kubernetes.step(&volume.name, "deleted the directory"))?,
+        unlinked => unlinked.map(|()| context.kubernetes.log_step(&volume.name, "deleted the directory"))?,
     }
     Ok(())
 }
 
-pub async fn guard(context: &Context, object: &PersistentVolume) -> anyhow::Result<()> {
+pub async fn add_finalizer(context: &Context, object: &PersistentVolume) -> anyhow::Result<()> {
     set_finalizers(context, object, [object.finalizers(), &[FINALIZER.into()]].concat()).await
 }
 
-pub async fn release(context: &Context, object: &PersistentVolume) -> anyhow::Result<()> {
+pub async fn remove_finalizer(context: &Context, object: &PersistentVolume) -> anyhow::Result<()> {
     set_finalizers(
         context,
         object,
@@ -98,7 +99,7 @@ async fn set_finalizers(
     let patched =
         context.kubernetes.volumes().patch(&object.name_any(), &PatchParams::default(), &patch).await;
     if is_unchanged(patched).context("change the finalizers")? {
-        context.kubernetes.step(&object.name_any(), "changed the finalizers");
+        context.kubernetes.log_step(&object.name_any(), "changed the finalizers");
     }
     Ok(())
 }
@@ -112,8 +113,9 @@ pub async fn purge(context: &Context) -> anyhow::Result<()> {
     for (name, _) in entries.iter().filter(|(name, _)| volume::is_name(name)) {
         let path = format!("{deleted}/{name}").into_bytes();
         if !snapshots.iter().any(|snapshot| snapshot.path.starts_with(&path)) {
-            found(client.unlink(&path, true).await).with_context(|| format!("delete {deleted}/{name}"))?;
-            context.kubernetes.step(name, "deleted the directory after its last snapshot");
+            if_exists(client.unlink(&path, true).await)
+                .with_context(|| format!("delete {deleted}/{name}"))?;
+            context.kubernetes.log_step(name, "deleted the directory after its last snapshot");
         }
     }
     Ok(())

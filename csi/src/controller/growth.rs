@@ -35,7 +35,7 @@ pub async fn grow(
     }
     let quota = client.usage(&path).await.context("look at the directory")?.quota;
     client.set_quota(&path, Quota { bytes, ..quota }).await.context("set the quota")?;
-    kubernetes.step(&volume.name, "raised the quota");
+    kubernetes.log_step(&volume.name, "raised the quota");
     // UIDs are immutable, so these patches fail on a recreated object of the same name.
     let patch =
         Patch::Merge(json!({"metadata": {"uid": volume.object.uid()}, "spec": {"capacity": storage}}));
@@ -44,15 +44,15 @@ pub async fn grow(
         .patch(&volume.name, &options, &patch)
         .await
         .context("change the PersistentVolume")?;
-    kubernetes.step(&volume.name, "raised the capacity");
+    kubernetes.log_step(&volume.name, "raised the capacity");
     let status = json!({"capacity": storage, "conditions": [{"type": "Resizing", "$patch": "delete"}]});
     let patch = Patch::Strategic(json!({"metadata": {"uid": claim.uid()}, "status": status}));
     claims
         .patch_status(&claim.name_any(), &options, &patch)
         .await
         .context("change the status of the claim")?;
-    kubernetes.step(&volume.name, "told the claim");
+    kubernetes.log_step(&volume.name, "told the claim");
     let done = format!("volume {} has {} now", volume.name, size.0);
-    kubernetes.inform(&claim.object_ref(&()), "VolumeResizeSuccessful", &done).await;
+    kubernetes.add_normal_event(&claim.object_ref(&()), "VolumeResizeSuccessful", &done).await;
     Ok(())
 }

@@ -1,9 +1,9 @@
 //! Keeps a join token in a Secret while pods of servers wait for one. Masters and chunkservers have a Secret each, since a
 //! chunkserver must not become a master.
 
-use super::LOOK_EVERY;
+use super::POLL_INTERVAL;
 use super::cluster::Cluster;
-use super::kubernetes::{Kubernetes, found};
+use super::kubernetes::{Kubernetes, if_exists};
 use crate::credential::{self, TOKEN};
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{DeleteParams, ListParams, PostParams};
@@ -22,40 +22,40 @@ pub async fn supply(
 ) {
     // An earlier controller may have left tokens.
     let unknown = Instant::now().checked_sub(REPLACED_AFTER).unwrap_or_else(Instant::now);
-    let mut supplies = ["master", "chunkserver"].map(|kind| Supply {
-        set: format!("{servers}-{kind}"),
+    let mut supplies = ["master", "chunkserver"].map(|kind| TokenSupply {
+        stateful_set: format!("{servers}-{kind}"),
         is_for_masters: kind == "master",
-        made: Some(unknown),
+        created_at: Some(unknown),
     });
     loop {
         let cluster = cluster.borrow().clone();
         for supply in &mut supplies {
             if let Some(cluster) = &cluster
-                && let Err(error) = supply.adjust(&kubernetes, cluster).await
+                && let Err(error) = supply.reconcile(&kubernetes, cluster).await
             {
                 tracing::warn!(
                     error = format!("{error:#}"),
                     "cannot supply {} with a join token",
-                    supply.set
+                    supply.stateful_set
                 );
             }
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-struct Supply {
+struct TokenSupply {
     /// The name of the StatefulSet.
-    set: String,
+    stateful_set: String,
     is_for_masters: bool,
     /// When the token in the Secret was made.
-    made: Option<Instant>,
+    created_at: Option<Instant>,
 }
 
-impl Supply {
-    async fn adjust(&mut self, kubernetes: &Kubernetes, cluster: &Cluster) -> anyhow::Result<()> {
+impl TokenSupply {
+    async fn reconcile(&mut self, kubernetes: &Kubernetes, cluster: &Cluster) -> anyhow::Result<()> {
         let selector = ListParams::default()
-            .labels(&format!("app.kubernetes.io/name={}", self.set))
+            .labels(&format!("app.kubernetes.io/name={}", self.stateful_set))
             .fields("status.phase=Pending");
         let pods = Api::<Pod>::default_namespaced(kubernetes.client()).list(&selector).await?;
         // A master that has lost its directory must be removed before it joins again.
@@ -63,15 +63,15 @@ impl Supply {
             cluster.masters().iter().any(|address| address.starts_with(&format!("{}.", pod.name_any())))
         };
         let is_wanted = pods.iter().any(|pod| is_preparing(pod) && !is_member(pod));
-        let name = format!("{}-join", self.set);
-        if self.made.is_some_and(|made| !is_wanted || made.elapsed() >= REPLACED_AFTER) {
-            found(kubernetes.secrets().delete(&name, &DeleteParams::default()).await)?;
-            self.made = None;
+        let name = format!("{}-join", self.stateful_set);
+        if self.created_at.is_some_and(|created_at| !is_wanted || created_at.elapsed() >= REPLACED_AFTER) {
+            if_exists(kubernetes.secrets().delete(&name, &DeleteParams::default()).await)?;
+            self.created_at = None;
         }
-        if is_wanted && self.made.is_none() {
+        if is_wanted && self.created_at.is_none() {
             let token = cluster.client().make_join_token(self.is_for_masters).await?;
             // Record the token first: a request that seems to fail can still create the Secret.
-            self.made = Some(Instant::now());
+            self.created_at = Some(Instant::now());
             kubernetes
                 .secrets()
                 .create(&PostParams::default(), &credential::secret(&name, "Opaque", TOKEN, token.into()))

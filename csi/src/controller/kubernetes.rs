@@ -1,8 +1,8 @@
 //! The controller's connection to the API server.
 
-use super::assignment::User;
+use super::assignment::ClaimUser;
 use super::lists::{self, Change, Key, Kind, Selection};
-use super::objects::News;
+use super::objects::WatchEvent;
 use super::plan::View;
 use super::volume;
 use crate::credential;
@@ -28,7 +28,7 @@ pub struct Kubernetes {
 }
 
 /// `None` if the object does not exist.
-pub fn found<T>(result: kube::Result<T>) -> kube::Result<Option<T>> {
+pub fn if_exists<T>(result: kube::Result<T>) -> kube::Result<Option<T>> {
     match result {
         Err(kube::Error::Api(status)) if status.is_not_found() => Ok(None),
         result => result.map(Some),
@@ -83,7 +83,7 @@ impl Kubernetes {
     }
 
     /// Starts the watches, which send all relevant objects, and then their changes, to the channel.
-    pub fn watch(&self, tell: &UnboundedSender<News>, with_pods: bool) {
+    pub fn watch(&self, sender: &UnboundedSender<WatchEvent>, with_pods: bool) {
         fn whole<K>(object: K) -> Option<Box<K>> {
             Some(Box::new(object))
         }
@@ -92,25 +92,25 @@ impl Kubernetes {
             let is_ours = volume.spec.as_ref()?.csi.as_ref()?.driver == driver;
             is_ours.then(|| Box::new(volume))
         };
-        self.follow(Selection::new(None, "", own), News::Volumes, tell);
-        self.follow(Selection::new(None, "", whole), News::Claims, tell);
-        self.follow(Selection::new(None, "", whole), News::Classes, tell);
-        self.follow(Selection::new(Some(self.namespace()), &credentials, whole), News::Secrets, tell);
+        self.follow(Selection::new(None, "", own), WatchEvent::Volumes, sender);
+        self.follow(Selection::new(None, "", whole), WatchEvent::Claims, sender);
+        self.follow(Selection::new(None, "", whole), WatchEvent::Classes, sender);
+        self.follow(Selection::new(Some(self.namespace()), &credentials, whole), WatchEvent::Secrets, sender);
         match with_pods {
-            true => self.follow(User::selection(None), News::Users, tell),
-            false => drop(tell.send(News::Users(Change::All(Default::default())))),
+            true => self.follow(ClaimUser::selection(None), WatchEvent::Users, sender),
+            false => drop(sender.send(WatchEvent::Users(Change::All(Default::default())))),
         }
     }
 
     fn follow<K: Kind + Send + 'static, T: Send + 'static>(
         &self,
         selection: Selection<K, T>,
-        news: fn(Change<T>) -> News,
-        tell: &UnboundedSender<News>,
+        events: fn(Change<T>) -> WatchEvent,
+        sender: &UnboundedSender<WatchEvent>,
     ) {
-        let tell = tell.clone();
+        let sender = sender.clone();
         // The receiver lives as long as the process.
-        tokio::spawn(selection.follow(self.client(), move |change| drop(tell.send(news(change)))));
+        tokio::spawn(selection.follow(self.client(), move |change| drop(sender.send(events(change)))));
     }
 
     async fn get_all<K: Kind + 'static>(&self, keys: BTreeSet<Key>) -> anyhow::Result<Vec<K>> {
@@ -147,14 +147,14 @@ impl Kubernetes {
     }
 
     /// Logs a change that the controller has made.
-    pub fn step(&self, subject: &str, what: &str) {
+    pub fn log_step(&self, subject: &str, what: &str) {
         tracing::info!("{subject}: {what}");
         if self.steps_left.fetch_sub(1, Relaxed) == 1 {
             std::process::exit(3);
         }
     }
 
-    pub async fn inform(&self, object: &ObjectReference, reason: &str, message: &str) {
+    pub async fn add_normal_event(&self, object: &ObjectReference, reason: &str, message: &str) {
         self.add_event(object, "Normal", reason, message).await
     }
 

@@ -1,8 +1,8 @@
 //! Reads and watches objects that any user can have written. The library's own lists and watches fail as a whole if one object
 //! cannot be parsed, and a user can cause that with `managedFields`: one claim would stop the controller for everybody.
 
-use super::LOOK_EVERY;
-use crate::api::SILENT_MAX;
+use super::POLL_INTERVAL;
+use crate::api::IO_TIMEOUT;
 use futures::{AsyncBufReadExt, TryStreamExt};
 use hyper::Request;
 use kube::{Client, Resource, ResourceExt};
@@ -13,11 +13,11 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// Number of objects in one answer.
-const PAGE: usize = 500;
+const PAGE_SIZE: usize = 500;
 /// The API server ends a watch after this time, so a longer silence means that its connection is dead.
-const WATCHED_FOR: Duration = Duration::from_secs(SILENT_MAX.as_secs() * 2 / 3);
+const WATCH_TIMEOUT: Duration = Duration::from_secs(IO_TIMEOUT.as_secs() * 2 / 3);
 /// A watch does not report a restore of the API server's database. So the list is read again after this time.
-const LISTED_EVERY: Duration = Duration::from_secs(3600);
+const RELIST_EVERY: Duration = Duration::from_secs(3600);
 
 /// A kind of object that the controller lists.
 pub trait Kind: Resource<DynamicType = ()> + DeserializeOwned + Default {}
@@ -113,8 +113,9 @@ impl<K: Kind, T> Selection<K, T> {
         let (mut all, mut after) = (BTreeMap::new(), String::new());
         loop {
             // The continuation token is URL-safe, and needs no escaping.
-            let text =
-                client.request_text(request(format!("{}&limit={PAGE}&continue={after}", self.url))?).await?;
+            let text = client
+                .request_text(request(format!("{}&limit={PAGE_SIZE}&continue={after}", self.url))?)
+                .await?;
             let position = self.add_page(&text, &mut all)?;
             if position.r#continue.is_empty() {
                 return Ok((all, position.resource_version));
@@ -126,7 +127,7 @@ impl<K: Kind, T> Selection<K, T> {
     fn add_page(&self, text: &str, all: &mut BTreeMap<Key, T>) -> serde_json::Result<Position> {
         let page: Page = serde_json::from_str(text)?;
         for fields in page.items.into_iter().flatten() {
-            let object: K = item(fields)?;
+            let object: K = parse_object(fields)?;
             let key = Key::of(&object);
             all.extend((self.keep)(object).map(|kept| (key, kept)));
         }
@@ -134,14 +135,14 @@ impl<K: Kind, T> Selection<K, T> {
     }
 
     /// Passes the complete list, and then each change, to the callback. Never returns.
-    pub async fn follow(self, client: Client, tell: impl Fn(Change<T>)) {
+    pub async fn follow(self, client: Client, on_change: impl Fn(Change<T>)) {
         let mut known: Option<(String, Instant)> = None;
         loop {
-            known.take_if(|(_, listed)| listed.elapsed() > LISTED_EVERY);
+            known.take_if(|(_, listed)| listed.elapsed() > RELIST_EVERY);
             let followed = match &mut known {
-                Some((version, _)) => self.watch(&client, version, &tell).await,
+                Some((version, _)) => self.watch(&client, version, &on_change).await,
                 None => self.list_with_version(&client).await.map(|(all, version)| {
-                    tell(Change::All(all));
+                    on_change(Change::All(all));
                     known = Some((version, Instant::now()));
                     true
                 }),
@@ -155,7 +156,7 @@ impl<K: Kind, T> Selection<K, T> {
                     K::plural(&())
                 ),
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -165,9 +166,9 @@ impl<K: Kind, T> Selection<K, T> {
         &self,
         client: &Client,
         version: &mut String,
-        tell: &impl Fn(Change<T>),
+        on_change: &impl Fn(Change<T>),
     ) -> anyhow::Result<bool> {
-        let (url, seconds) = (&self.url, WATCHED_FOR.as_secs());
+        let (url, seconds) = (&self.url, WATCH_TIMEOUT.as_secs());
         let url = format!(
             "{url}&watch=true&allowWatchBookmarks=true&timeoutSeconds={seconds}&resourceVersion={version}"
         );
@@ -181,12 +182,12 @@ impl<K: Kind, T> Selection<K, T> {
             if r#type == "ERROR" {
                 return Ok(false);
             }
-            let object: K = item(object)?;
+            let object: K = parse_object(object)?;
             let (key, next) = (Key::of(&object), object.resource_version());
             match r#type {
                 "BOOKMARK" => {}
-                "DELETED" => tell(Change::One(key, None)),
-                _ => tell(Change::One(key, (self.keep)(object))),
+                "DELETED" => on_change(Change::One(key, None)),
+                _ => on_change(Change::One(key, (self.keep)(object))),
             }
             *version = next.unwrap_or(std::mem::take(version));
         }
@@ -195,7 +196,7 @@ impl<K: Kind, T> Selection<K, T> {
 }
 
 /// An object that cannot be parsed keeps its name and UID, so that it does not count as deleted.
-fn item<K: Kind>(fields: Fields) -> serde_json::Result<K> {
+fn parse_object<K: Kind>(fields: Fields) -> serde_json::Result<K> {
     let mut metadata: Fields = serde_json::from_str(fields.get("metadata").map_or("{}", |raw| raw.get()))?;
     metadata.remove("managedFields");
     let (rest, mut fields) = (to_raw_value(&metadata)?, fields);

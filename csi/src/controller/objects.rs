@@ -1,7 +1,7 @@
 //! The controller's copy of the objects of Kubernetes, which watches keep up to date. It knows which volumes a change affects,
 //! so that a round looks only at those. The copy can be old, so it only suggests tasks. There is no I/O here.
 
-use super::assignment::User;
+use super::assignment::ClaimUser;
 use super::lists::{Change, Key};
 use super::plan::View;
 use super::{claims, volume};
@@ -10,14 +10,14 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A change of one of the lists.
-pub enum News {
+pub enum WatchEvent {
     Claims(Change<Box<PersistentVolumeClaim>>),
     /// Only the PersistentVolumes of this driver.
     Volumes(Change<Box<PersistentVolume>>),
     Classes(Change<Box<StorageClass>>),
     /// Only the Secrets that contain credentials.
     Secrets(Change<Box<Secret>>),
-    Users(Change<User>),
+    Users(Change<ClaimUser>),
     /// The masters or their authorities have changed, or have been reached for the first time.
     Cluster,
 }
@@ -96,7 +96,7 @@ pub struct Objects {
     volumes: Table<Box<PersistentVolume>>,
     classes: Table<Box<StorageClass>>,
     secrets: Table<Box<Secret>>,
-    users: Table<User>,
+    users: Table<ClaimUser>,
     claims_by_volume: Index<String>,
     users_by_claim: Index<Key>,
     changes: Changes,
@@ -118,42 +118,44 @@ impl Objects {
         claims.is_listed && volumes.is_listed && classes.is_listed && secrets.is_listed && users.is_listed
     }
 
-    pub fn on_news(&mut self, news: News) {
-        match news {
-            News::Claims(change) => {
+    pub fn on_event(&mut self, events: WatchEvent) {
+        match events {
+            WatchEvent::Claims(change) => {
                 self.claims.apply(change).into_iter().for_each(|claim| self.on_claim(claim))
             }
-            News::Volumes(change) => self
+            WatchEvent::Volumes(change) => self
                 .changes
                 .volumes
                 .extend(self.volumes.apply(change).into_iter().map(|volume| volume.key.name)),
-            News::Classes(change) => {
+            WatchEvent::Classes(change) => {
                 if !self.classes.apply(change).is_empty() {
-                    self.change_waiting_claims();
+                    self.mark_waiting_claims_changed();
                 }
             }
-            News::Secrets(change) => {
+            WatchEvent::Secrets(change) => {
                 for Difference { key, .. } in self.secrets.apply(change) {
                     self.changes.secrets.insert(key.name.clone());
-                    self.change_if_ours(key.name);
+                    self.mark_changed_if_ours(key.name);
                 }
             }
-            News::Users(change) => self.users.apply(change).into_iter().for_each(|user| self.on_user(user)),
-            News::Cluster => {
+            WatchEvent::Users(change) => {
+                self.users.apply(change).into_iter().for_each(|user| self.on_user(user))
+            }
+            WatchEvent::Cluster => {
                 self.changes.secrets.extend(self.secrets.objects.keys().map(|key| key.name.clone()))
             }
         }
     }
 
-    fn change_if_ours(&mut self, volume: String) {
+    fn mark_changed_if_ours(&mut self, volume: String) {
         if self.volumes.objects.contains_key(&Key::global(&volume)) {
             self.changes.volumes.insert(volume);
         }
     }
 
-    fn change_waiting_claims(&mut self) {
+    fn mark_waiting_claims_changed(&mut self) {
         let waiting = self.claims.objects.values().filter(|claim| claims::is_waiting(claim));
-        let ours = waiting.filter(|claim| claims::asks(claim, &self.driver));
+        let ours = waiting.filter(|claim| claims::names_provisioner(claim, &self.driver));
         self.changes.volumes.extend(ours.filter_map(|claim| volume::name_for(claim)));
     }
 
@@ -161,26 +163,27 @@ impl Objects {
         let versions = [old.as_deref(), self.claims.objects.get(&key).map(|claim| &**claim)];
         let [before, now] = versions.map(|claim| claim.map(volumes_of).unwrap_or_default());
         self.claims_by_volume.replace(&key, &before, &now);
-        let is_ours = versions.into_iter().flatten().any(|claim| claims::asks(claim, &self.driver));
+        let is_ours =
+            versions.into_iter().flatten().any(|claim| claims::names_provisioner(claim, &self.driver));
         let source = versions.into_iter().flatten().find_map(claims::source_key);
         match is_ours {
             true => self.changes.volumes.extend(before.into_iter().chain(now)),
-            false => before.into_iter().chain(now).for_each(|volume| self.change_if_ours(volume)),
+            false => before.into_iter().chain(now).for_each(|volume| self.mark_changed_if_ours(volume)),
         }
-        source.iter().for_each(|source| self.change_volume_of(source));
+        source.iter().for_each(|source| self.mark_volume_changed(source));
     }
 
-    fn change_volume_of(&mut self, claim: &Key) {
+    fn mark_volume_changed(&mut self, claim: &Key) {
         if let Some(volume) = self.claims.objects.get(claim).and_then(|claim| claims::bound_to(claim)) {
-            self.change_if_ours(volume.into());
+            self.mark_changed_if_ours(volume.into());
         }
     }
 
-    fn on_user(&mut self, Difference { key, old }: Difference<User>) {
+    fn on_user(&mut self, Difference { key, old }: Difference<ClaimUser>) {
         let [before, now] = [old.as_ref(), self.users.objects.get(&key)]
-            .map(|user| user.map(User::claims).unwrap_or_default());
+            .map(|user| user.map(ClaimUser::claims).unwrap_or_default());
         self.users_by_claim.replace(&key, &before, &now);
-        before.iter().chain(&now).for_each(|claim| self.change_volume_of(claim));
+        before.iter().chain(&now).for_each(|claim| self.mark_volume_changed(claim));
     }
 
     pub fn has_changes(&self) -> bool {
@@ -263,7 +266,7 @@ mod tests {
         let all =
             |count| (0..count).map(|number| claim(number, ["cairn.csi", "other"][number as usize % 2], ""));
         let mut changed = |change| {
-            objects.on_news(News::Claims(change));
+            objects.on_event(WatchEvent::Claims(change));
             Vec::from_iter(objects.take_changes().volumes)
         };
         assert_eq!(changed(Change::All(all(100).collect())).len(), 50);

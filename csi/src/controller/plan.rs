@@ -1,7 +1,7 @@
 //! Decides from the objects of Kubernetes what each volume needs next. There is no I/O here.
 
-use super::assignment::{self, User};
-use super::claims::{self, Order, bound_to};
+use super::assignment::{self, ClaimUser};
+use super::claims::{self, VolumeRequest, bound_to};
 use super::volume::{self, Layout, Volume};
 use crate::credential;
 use crate::one_node::Assignment;
@@ -21,12 +21,12 @@ pub struct View {
     pub volumes: Vec<PersistentVolume>,
     pub classes: Vec<StorageClass>,
     pub secrets: Vec<Secret>,
-    pub users: Vec<User>,
+    pub users: Vec<ClaimUser>,
 }
 
 #[derive(Debug, PartialEq)]
 pub enum Task {
-    Create(Order),
+    Create(VolumeRequest),
     Refuse {
         name: String,
         object: ObjectReference,
@@ -34,12 +34,12 @@ pub enum Task {
         why: String,
     },
     /// Renames the unfinished directory that the PersistentVolume refers to into its final place.
-    Place {
+    MoveIntoPlace {
         attempt: String,
         volume: Volume,
     },
     /// Removes an unfinished directory that cannot become a volume any more.
-    Sweep {
+    RemoveAttempt {
         attempt: String,
     },
     /// Removes the finalizers of completed clones from their source claim.
@@ -48,14 +48,14 @@ pub enum Task {
         volume: Volume,
         claim: PersistentVolumeClaim,
     },
-    Admit(Volume),
+    IssueCredential(Volume),
     /// Assigns a `ReadWriteOnce` volume to a node.
     Assign {
         volume: Volume,
         secret: Secret,
     },
     /// Adds the finalizer that keeps a PersistentVolume until its directory is deleted.
-    Guard(Volume),
+    AddFinalizer(Volume),
     Grow {
         volume: Volume,
         claim: PersistentVolumeClaim,
@@ -63,7 +63,7 @@ pub enum Task {
     },
     Delete(Volume),
     /// Removes the finalizer from a PersistentVolume whose directory is retained.
-    Release(Volume),
+    RemoveFinalizer(Volume),
     /// Brings all credentials up to date.
     Renew {
         own: String,
@@ -77,16 +77,17 @@ impl Task {
     /// The key by which tasks exclude each other: only one task per subject runs at a time.
     pub fn subject(&self) -> &str {
         match self {
-            Task::Create(Order { name, .. }) | Task::Refuse { name, .. } | Task::Sweep { attempt: name } => {
-                name
-            }
+            Task::Create(VolumeRequest { name, .. })
+            | Task::Refuse { name, .. }
+            | Task::RemoveAttempt { attempt: name } => name,
             Task::Unprotect { subject, .. } => subject,
-            Task::Place { volume, .. } | Task::Grow { volume, .. } | Task::Assign { volume, .. } => {
+            Task::MoveIntoPlace { volume, .. } | Task::Grow { volume, .. } | Task::Assign { volume, .. } => {
                 &volume.name
             }
-            Task::Admit(volume) | Task::Guard(volume) | Task::Delete(volume) | Task::Release(volume) => {
-                &volume.name
-            }
+            Task::IssueCredential(volume)
+            | Task::AddFinalizer(volume)
+            | Task::Delete(volume)
+            | Task::RemoveFinalizer(volume) => &volume.name,
             Task::Renew { .. } => "credentials",
             Task::Purge => "deleted volumes",
         }
@@ -95,7 +96,7 @@ impl Task {
     /// The name of the task's volume, which need not exist.
     pub fn volume_name(&self) -> Option<&str> {
         match self {
-            Task::Sweep { attempt } => volume_of(attempt),
+            Task::RemoveAttempt { attempt } => volume_of(attempt),
             Task::Unprotect { volume, .. } => Some(&volume.name),
             Task::Renew { .. } | Task::Purge => None,
             _ => Some(self.subject()),
@@ -103,29 +104,31 @@ impl Task {
     }
 
     /// The namespace of the claim, if this task copies files.
-    pub fn copies_for(&self) -> Option<String> {
+    pub fn copy_namespace(&self) -> Option<String> {
         match self {
-            Task::Create(order) if order.source.is_some() => order.claim.namespace(),
+            Task::Create(request) if request.source.is_some() => request.claim.namespace(),
             _ => None,
         }
     }
 
     /// The object that gets an event if the task fails, and the event's reason.
-    pub fn audience(&self) -> Option<(ObjectReference, &'static str)> {
+    pub fn event_target(&self) -> Option<(ObjectReference, &'static str)> {
         Some(match self {
-            Task::Create(order) => (order.claim.object_ref(&()), "ProvisioningFailed"),
+            Task::Create(request) => (request.claim.object_ref(&()), "ProvisioningFailed"),
             Task::Refuse { object, reason, .. } => (object.clone(), *reason),
-            Task::Place { volume, .. } | Task::Admit(volume) | Task::Assign { volume, .. } => (
+            Task::MoveIntoPlace { volume, .. }
+            | Task::IssueCredential(volume)
+            | Task::Assign { volume, .. } => (
                 volume.spec().claim_ref.clone().unwrap_or_else(|| volume.object.object_ref(&())),
                 "ProvisioningFailed",
             ),
             Task::Grow { claim, .. } => (claim.object_ref(&()), "VolumeResizeFailed"),
-            Task::Delete(volume) | Task::Release(volume) => {
+            Task::Delete(volume) | Task::RemoveFinalizer(volume) => {
                 (volume.object.object_ref(&()), "VolumeFailedDelete")
             }
-            Task::Sweep { .. }
+            Task::RemoveAttempt { .. }
             | Task::Unprotect { .. }
-            | Task::Guard(_)
+            | Task::AddFinalizer(_)
             | Task::Renew { .. }
             | Task::Purge => return None,
         })
@@ -159,14 +162,14 @@ fn plan(view: &View, layout: &Layout, namespace: &str) -> Vec<Task> {
         match ours.get(name) {
             Some(volume) if volume.handle.directory == *directory => {
                 unplaced.insert(name);
-                tasks.push(Task::Place { attempt, volume: volume.clone() });
+                tasks.push(Task::MoveIntoPlace { attempt, volume: volume.clone() });
             }
             // Another controller may still be filling this directory, during a rollout or a network
             // partition.
             None if waiting.contains_key(name) => {}
             // The PersistentVolume exists, but was edited beyond recognition. Keep the directory.
             None if existing.contains(name) => {}
-            _ => tasks.push(Task::Sweep { attempt }),
+            _ => tasks.push(Task::RemoveAttempt { attempt }),
         }
     }
 
@@ -183,7 +186,7 @@ fn plan(view: &View, layout: &Layout, namespace: &str) -> Vec<Task> {
         }
         let access = match complete.get(&volume.name) {
             _ if !volume.has_secret_in(namespace) => None,
-            None => Some(Task::Admit(volume.clone())),
+            None => Some(Task::IssueCredential(volume.clone())),
             Some(secret) => next_node(volume, secret, &view.users),
         };
         tasks.extend(next_step(volume, claim, access));
@@ -193,7 +196,7 @@ fn plan(view: &View, layout: &Layout, namespace: &str) -> Vec<Task> {
         // Check the class's provisioner as well, since a claim's author can forge the annotation.
         let class =
             view.classes.iter().find(|class| class.metadata.name.as_deref() == claims::class_name(claim));
-        let is_asked = claims::asks(claim, layout.driver()) && !claims::is_for_populator(claim);
+        let is_asked = claims::names_provisioner(claim, layout.driver()) && !claims::is_for_populator(claim);
         let Some(class) = class.filter(|class| is_asked && class.provisioner == layout.driver()) else {
             continue;
         };
@@ -205,8 +208,8 @@ fn plan(view: &View, layout: &Layout, namespace: &str) -> Vec<Task> {
             // A claim's author can name any volume. Only the volume's `claimRef` proves the binding.
             ours.get(bound_to(source)?).filter(|volume| volume.claim_uid() == source.metadata.uid.as_deref())
         };
-        tasks.push(match Order::of(name.clone(), claim, class, bound) {
-            Ok(order) => Task::Create(order),
+        tasks.push(match VolumeRequest::of(name.clone(), claim, class, bound) {
+            Ok(request) => Task::Create(request),
             Err(why) => Task::Refuse {
                 name,
                 object: claim.object_ref(&()),
@@ -218,11 +221,11 @@ fn plan(view: &View, layout: &Layout, namespace: &str) -> Vec<Task> {
     tasks
 }
 
-fn next_node(volume: &Volume, secret: &Secret, users: &[User]) -> Option<Task> {
+fn next_node(volume: &Volume, secret: &Secret, users: &[ClaimUser]) -> Option<Task> {
     let present = Assignment::of(secret);
     let wanted = volume
         .is_for_one_node()
-        .then(|| assignment::wanted(volume, &present.clone().unwrap_or_default(), users));
+        .then(|| assignment::desired(volume, &present.clone().unwrap_or_default(), users));
     (present != wanted).then(|| Task::Assign { volume: volume.clone(), secret: secret.clone() })
 }
 
@@ -235,14 +238,14 @@ fn next_step(volume: &Volume, claim: Option<&PersistentVolumeClaim>, access: Opt
         return (volume.phase() == "Released").then(|| Task::Delete(volume.clone()));
     }
     if volume.object.metadata.deletion_timestamp.is_some() && claim.is_none() {
-        return volume.has_finalizer().then(|| Task::Release(volume.clone()));
+        return volume.has_finalizer().then(|| Task::RemoveFinalizer(volume.clone()));
     }
     if is_disposable && is_orphan && volume.phase() == "Released" {
         // The claim may have been deleted during provisioning. Then the volume has no directory.
         if !volume.object.annotations().contains_key(volume::OWNER) {
             return Some(Task::Delete(volume.clone()));
         }
-        let why = volume.why_it_stays();
+        let why = volume.not_owner_message();
         let (name, object) = (volume.name.clone(), volume.object.object_ref(&()));
         return Some(Task::Refuse { name, object, reason: "VolumeFailedDelete", why });
     }
@@ -251,11 +254,11 @@ fn next_step(volume: &Volume, claim: Option<&PersistentVolumeClaim>, access: Opt
     }
     // A volume that is retained must be deletable also after the driver is uninstalled.
     if !is_disposable && volume.has_finalizer() {
-        return Some(Task::Release(volume.clone()));
+        return Some(Task::RemoveFinalizer(volume.clone()));
     }
     let is_deleted = volume.object.metadata.deletion_timestamp.is_some();
     if is_disposable && volume.owns_directory() && !volume.has_finalizer() && !is_deleted {
-        return Some(Task::Guard(volume.clone()));
+        return Some(Task::AddFinalizer(volume.clone()));
     }
     let claim = claim.filter(|claim| bound_to(claim) == Some(&volume.name))?;
     let status = claim.status.as_ref().filter(|status| status.phase.as_deref() == Some("Bound"))?;

@@ -17,22 +17,27 @@ pub struct Rounds {
     /// The name of the controller's own Secret.
     own_secret: String,
     /// The volumes that the next round looks at in any case.
-    unsettled: BTreeSet<String>,
+    pending_volumes: BTreeSet<String>,
     /// The Secrets that the next round checks for renewal.
-    outdated: BTreeSet<String>,
+    outdated_secrets: BTreeSet<String>,
     /// The volumes whose claims have got a warning event about the current outage.
-    told: BTreeSet<String>,
+    warned: BTreeSet<String>,
 }
 
 impl Rounds {
     pub fn new(own_secret: String) -> Rounds {
-        Rounds { own_secret, unsettled: BTreeSet::new(), outdated: BTreeSet::new(), told: BTreeSet::new() }
+        Rounds {
+            own_secret,
+            pending_volumes: BTreeSet::new(),
+            outdated_secrets: BTreeSet::new(),
+            warned: BTreeSet::new(),
+        }
     }
 
     fn take_changes(&mut self, objects: &mut Objects) {
         let changes = objects.take_changes();
-        self.unsettled.extend(changes.volumes);
-        self.outdated.extend(changes.secrets);
+        self.pending_volumes.extend(changes.volumes);
+        self.outdated_secrets.extend(changes.secrets);
     }
 
     pub async fn run(
@@ -50,30 +55,30 @@ impl Rounds {
             }
         }
         self.take_changes(objects);
-        self.unsettled.extend(attempts.keys().cloned());
+        self.pending_volumes.extend(attempts.keys().cloned());
         let mut planned = vec![];
-        self.unsettled.retain(|name| {
+        self.pending_volumes.retain(|name| {
             let view =
                 plan::View { attempts: attempts.remove(name).unwrap_or_default(), ..objects.view(name) };
             let found = plan::plan_for(name, &view, layout, kubernetes.namespace());
             let is_unsettled = !found.is_empty();
-            planned.extend(found.into_iter().map(|task| Planned { task, basis: Some(view.clone()) }));
+            planned.extend(found.into_iter().map(|task| Planned { task, planned_from: Some(view.clone()) }));
             is_unsettled
         });
-        self.outdated.retain(|name| {
-            objects.secret(name).and_then(|secret| credentials::due(cluster, secret)).is_some()
+        self.outdated_secrets.retain(|name| {
+            objects.secret(name).and_then(|secret| credentials::due_for_renewal(cluster, secret)).is_some()
         });
-        let secrets = self.outdated.iter().filter_map(|name| objects.secret(name).cloned()).collect();
+        let secrets = self.outdated_secrets.iter().filter_map(|name| objects.secret(name).cloned()).collect();
         let always = [Task::Renew { own: self.own_secret.clone(), secrets }, Task::Purge];
-        planned.extend(always.map(|task| Planned { task, basis: None }));
+        planned.extend(always.map(|task| Planned { task, planned_from: None }));
         // Also aborts creations whose claim is gone, since their copy could run for hours.
         tasks.start(context, planned, |name| objects.claim_for(name).is_some());
-        self.told.clear();
+        self.warned.clear();
         Ok(())
     }
 
     /// Adds one warning event to each pending claim, with the reason why the cluster is unusable.
-    pub async fn explain(
+    pub async fn report_outage(
         &mut self,
         why: &str,
         kubernetes: &Kubernetes,
@@ -81,15 +86,18 @@ impl Rounds {
         objects: &mut Objects,
     ) {
         self.take_changes(objects);
-        let audience = |name: String| {
+        let event_target = |name: String| {
             let planned = plan::plan_for(&name, &objects.view(&name), layout, kubernetes.namespace());
-            Some((planned.iter().find(|task| matches!(task, Task::Create(_)))?.audience()?, name))
+            Some((planned.iter().find(|task| matches!(task, Task::Create(_)))?.event_target()?, name))
         };
-        let waiting: Vec<_> =
-            (&self.unsettled - &self.told).into_iter().filter_map(audience).take(EVENTS_MAX).collect();
+        let waiting: Vec<_> = (&self.pending_volumes - &self.warned)
+            .into_iter()
+            .filter_map(event_target)
+            .take(EVENTS_MAX)
+            .collect();
         for ((claim, reason), name) in waiting {
             kubernetes.warn(&claim, reason, &format!("the driver cannot use its Cairn cluster: {why}")).await;
-            self.told.insert(name);
+            self.warned.insert(name);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The Controller service of CSI, which the standard sidecar calls for snapshots. Volumes are provisioned by
 //! watching claims, not through CSI calls.
 
-use super::cluster::{Cluster, found};
+use super::cluster::{Cluster, if_exists};
 use super::snapshots::size;
 use super::volume::{self, Handle, SnapshotHandle};
 use crate::mount_options::MountOptions;
@@ -21,7 +21,7 @@ use tonic::Status;
 
 /// Snapshots of the cluster's maximum that are reserved for clones, each of which needs a temporary one.
 const KEPT_FOR_CLONES: usize = 24;
-const NANOS_A_SECOND: i64 = 1_000_000_000;
+const NANOS_PER_SECOND: i64 = 1_000_000_000;
 
 pub fn listen(
     path: &Path,
@@ -147,8 +147,8 @@ impl ControllerService {
             snapshot_id: handle.to_string(),
             source_volume_id: id,
             creation_time: Some(Timestamp {
-                seconds: taken.taken_ns / NANOS_A_SECOND,
-                nanos: (taken.taken_ns % NANOS_A_SECOND) as i32,
+                seconds: taken.taken_ns / NANOS_PER_SECOND,
+                nanos: (taken.taken_ns % NANOS_PER_SECOND) as i32,
             }),
             ready_to_use: true,
         };
@@ -158,7 +158,7 @@ impl ControllerService {
     async fn delete(&self, request: DeleteSnapshot) -> Result<Empty, Status> {
         require(&[("snapshot_id", &request.snapshot_id)])?;
         if let Some(SnapshotHandle { volume, name }) = SnapshotHandle::parse(&request.snapshot_id) {
-            found(
+            if_exists(
                 self.cluster_of(volume)?
                     .client()
                     .delete_snapshot(&volume.inode_path(), name.as_bytes())

@@ -1,16 +1,16 @@
 //! Finds the snapshot of Cairn that a claim names as its source.
 
 use super::Context;
-use super::claims::{Order, SNAPSHOT_GROUP};
+use super::claims::{SNAPSHOT_GROUP, VolumeRequest};
 use super::volume::SnapshotHandle;
 use anyhow::{Context as _, ensure};
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
 use kube::{Api, ResourceExt};
 
 /// Resolves a VolumeSnapshot in the claim's namespace to a Cairn snapshot.
-pub async fn find(context: &Context, order: &Order, name: &str) -> anyhow::Result<SnapshotHandle> {
+pub async fn find(context: &Context, request: &VolumeRequest, name: &str) -> anyhow::Result<SnapshotHandle> {
     let kind = |kind| ApiResource::from_gvk(&GroupVersionKind::gvk(SNAPSHOT_GROUP, "v1", kind));
-    let (client, namespace) = (context.kubernetes.client(), order.claim.namespace().unwrap_or_default());
+    let (client, namespace) = (context.kubernetes.client(), request.claim.namespace().unwrap_or_default());
     let snapshots =
         Api::<DynamicObject>::namespaced_with(client.clone(), &namespace, &kind("VolumeSnapshot"));
     let snapshot =
@@ -32,7 +32,7 @@ pub async fn find(context: &Context, order: &Order, name: &str) -> anyhow::Resul
     let usage = context.cluster.client().usage(handle.path().as_bytes()).await;
     let bytes = size(usage.with_context(|| format!("look at VolumeSnapshot {name}"))?);
     ensure!(
-        order.quota.bytes >= Some(bytes),
+        request.quota.bytes >= Some(bytes),
         "VolumeSnapshot {name} has {bytes} bytes: request at least that"
     );
     Ok(handle)

@@ -13,9 +13,9 @@ use tokio::task::{AbortHandle, Id, JoinError, JoinSet};
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// The longest pause after a copy has failed.
-const COPY_PAUSE_MAX: Duration = Duration::from_secs(1800);
+const COPY_BACKOFF_MAX: Duration = Duration::from_secs(1800);
 /// An unchanged error is reported again after this time, since Kubernetes keeps events for an hour only.
-const TOLD_EVERY: Duration = Duration::from_secs(1200);
+const REPORT_EVERY: Duration = Duration::from_secs(1200);
 /// How many tasks run at once. Copies have their own limit, since they can take hours.
 const TASKS_MAX: usize = 16;
 const COPIES_MAX: usize = 4;
@@ -26,7 +26,7 @@ const NAMESPACE_COPIES_MAX: usize = 2;
 pub struct Planned {
     pub task: Task,
     /// The cached objects from which the task was planned, if they must be reread before it runs.
-    pub basis: Option<View>,
+    pub planned_from: Option<View>,
 }
 
 #[derive(Clone)]
@@ -34,18 +34,18 @@ struct Failure {
     kind: Discriminant<Task>,
     /// The error. Empty if the task proved unnecessary, because it was planned from stale objects.
     why: String,
-    told: Instant,
-    pause: Duration,
-    retry: Instant,
+    reported_at: Instant,
+    backoff: Duration,
+    retry_at: Instant,
 }
 
 struct Running {
     task: AbortHandle,
     is_creation: bool,
-    copies_for: Option<String>,
+    copy_namespace: Option<String>,
     /// Whether the task's success triggers a round. False for a task that every round starts, unless it has
     /// missed a round.
-    has_sequel: bool,
+    triggers_round: bool,
 }
 
 pub struct Tasks {
@@ -68,14 +68,14 @@ impl Tasks {
     }
 
     /// Waits until a round is due: a finished task triggers one, a retry is due, or a minute has passed.
-    pub async fn call_for_round(&mut self) {
+    pub async fn wait_for_trigger(&mut self) {
         loop {
             let waiting = self.failures.iter().filter(|(subject, _)| !self.running.contains_key(*subject));
-            let retry =
-                waiting.map(|(_, failure)| failure.retry).fold(Instant::now() + BACKOFF_MAX, Instant::min);
+            let retry_at =
+                waiting.map(|(_, failure)| failure.retry_at).fold(Instant::now() + BACKOFF_MAX, Instant::min);
             tokio::select! {
                 Some(ended) = self.set.join_next_with_id() => if self.on_end(ended) { return },
-                () = tokio::time::sleep_until(retry.into()) => return,
+                () = tokio::time::sleep_until(retry_at.into()) => return,
             }
         }
     }
@@ -85,13 +85,14 @@ impl Tasks {
         let (id, failure) = ended.unwrap_or_else(|aborted| (aborted.id(), None));
         let found = self.running.extract_if(.., |_, running| running.task.id() == id).next();
         let (subject, running) = found.expect("each task is listed");
-        let has_sequel = running.has_sequel && failure.as_ref().is_none_or(|failure| failure.why.is_empty())
-            || running.copies_for.is_some();
+        let triggers_round = running.triggers_round
+            && failure.as_ref().is_none_or(|failure| failure.why.is_empty())
+            || running.copy_namespace.is_some();
         match failure {
             Some(failure) => self.failures.insert(subject, failure),
             None => self.failures.remove(&subject),
         };
-        has_sequel
+        triggers_round
     }
 
     /// Collects finished tasks. Tasks that finish between this call and `start` still count as running, since
@@ -106,13 +107,13 @@ impl Tasks {
     /// gone.
     pub fn start(&mut self, context: &Context, planned: Vec<Planned>, has_claim: impl Fn(&str) -> bool) {
         for (subject, running) in &mut self.running {
-            running.has_sequel = true;
+            running.triggers_round = true;
             if running.is_creation && !has_claim(subject) {
                 running.task.abort();
             }
         }
         let mut failures = std::mem::take(&mut self.failures);
-        for Planned { task, basis } in planned {
+        for Planned { task, planned_from } in planned {
             let subject = task.subject().to_owned();
             let last = failures.remove(&subject).filter(|last| match &task {
                 Task::Refuse { why, .. } if !last.why.is_empty() => *why == last.why,
@@ -122,37 +123,41 @@ impl Tasks {
             // Do not sweep a directory while a running creation may still give it a PersistentVolume.
             let is_created = |name: &str| self.running.get(name).is_some_and(|running| running.is_creation);
             if self.running.contains_key(&subject)
-                || matches!(task, Task::Sweep { .. }) && task.volume_name().is_some_and(is_created)
-                || last.as_ref().is_some_and(|last| Instant::now() < last.retry)
+                || matches!(task, Task::RemoveAttempt { .. }) && task.volume_name().is_some_and(is_created)
+                || last.as_ref().is_some_and(|last| Instant::now() < last.retry_at)
             {
                 continue;
             }
-            let (copies_for, is_copy) = (task.copies_for(), task.copies_for().is_some());
-            let alike = self.running.values().filter(|running| running.copies_for == copies_for);
+            let (copy_namespace, is_copy) = (task.copy_namespace(), task.copy_namespace().is_some());
+            let alike = self.running.values().filter(|running| running.copy_namespace == copy_namespace);
             if is_copy && alike.count() >= NAMESPACE_COPIES_MAX {
                 // Postpone the retry, which would otherwise stay due and trigger rounds in a busy loop.
-                self.failures.entry(subject).and_modify(|last| last.retry = Instant::now() + BACKOFF_MAX);
+                self.failures.entry(subject).and_modify(|last| last.retry_at = Instant::now() + BACKOFF_MAX);
                 continue;
             }
-            let (is_creation, has_sequel) =
+            let (is_creation, triggers_round) =
                 (matches!(task, Task::Create(_)), !matches!(task, Task::Renew { .. } | Task::Purge));
             let (context, slots) =
                 (context.clone(), if is_copy { &self.copy_slots } else { &self.slots }.clone());
             let task = self.set.spawn(async move {
                 let _slot = slots.acquire().await;
-                carry_out(&context, Planned { task, basis }, last).await
+                run_and_report(&context, Planned { task, planned_from }, last).await
             });
-            self.running.insert(subject, Running { task, is_creation, copies_for, has_sequel });
+            self.running.insert(subject, Running { task, is_creation, copy_namespace, triggers_round });
         }
     }
 }
 
 /// Rereads the task's objects, and runs the task if it is still needed. Returns whether it ran.
-async fn perform_if_needed(context: &Context, task: &Task, basis: Option<View>) -> anyhow::Result<bool> {
-    let (Some(basis), Some(name)) = (basis, task.volume_name()) else {
+async fn perform_if_needed(
+    context: &Context,
+    task: &Task,
+    planned_from: Option<View>,
+) -> anyhow::Result<bool> {
+    let (Some(planned_from), Some(name)) = (planned_from, task.volume_name()) else {
         return perform(context, task).await.map(|()| true);
     };
-    let view = context.kubernetes.read_again(name, basis).await?;
+    let view = context.kubernetes.read_again(name, planned_from).await?;
     let is_same = |now: &Task| {
         now.subject() == task.subject() && std::mem::discriminant(now) == std::mem::discriminant(task)
     };
@@ -167,48 +172,48 @@ async fn perform_if_needed(context: &Context, task: &Task, basis: Option<View>) 
 
 async fn perform(context: &Context, task: &Task) -> anyhow::Result<()> {
     match task {
-        Task::Create(order) => creation::create(context, order).await,
+        Task::Create(request) => creation::create(context, request).await,
         Task::Refuse { why, .. } => Err(anyhow::anyhow!("{why}")),
-        Task::Place { attempt, volume } => creation::place(context, attempt, volume).await,
-        Task::Sweep { attempt } => creation::sweep(context, attempt).await,
+        Task::MoveIntoPlace { attempt, volume } => creation::move_into_place(context, attempt, volume).await,
+        Task::RemoveAttempt { attempt } => creation::remove_attempt(context, attempt).await,
         Task::Unprotect { claim, .. } => creation::unprotect(context, claim).await,
         Task::Assign { volume, secret } => assignment::assign(context, volume, secret).await,
-        Task::Guard(volume) => deletion::guard(context, &volume.object).await,
-        Task::Admit(volume) => credentials::admit(context, volume).await,
+        Task::AddFinalizer(volume) => deletion::add_finalizer(context, &volume.object).await,
+        Task::IssueCredential(volume) => credentials::issue_credential(context, volume).await,
         Task::Grow { volume, claim, size } => growth::grow(context, volume, claim, size).await,
         Task::Delete(volume) => deletion::delete(context, volume).await,
-        Task::Release(volume) => deletion::release(context, &volume.object).await,
+        Task::RemoveFinalizer(volume) => deletion::remove_finalizer(context, &volume.object).await,
         Task::Renew { own, secrets } => credentials::renew_all(context, own, secrets).await,
         Task::Purge => deletion::purge(context).await,
     }
 }
 
-async fn carry_out(
+async fn run_and_report(
     context: &Context,
-    Planned { task, basis }: Planned,
+    Planned { task, planned_from }: Planned,
     last: Option<Failure>,
 ) -> Option<Failure> {
-    let why = match perform_if_needed(context, &task, basis).await {
+    let why = match perform_if_needed(context, &task, planned_from).await {
         Ok(true) => return None,
         Ok(false) => String::new(),
         Err(error) => format!("{error:#}"),
     };
-    let mut told = last
+    let mut reported_at = last
         .as_ref()
-        .filter(|last| last.why == why && last.told.elapsed() < TOLD_EVERY)
-        .map(|last| last.told);
-    if told.is_none() && !why.is_empty() {
+        .filter(|last| last.why == why && last.reported_at.elapsed() < REPORT_EVERY)
+        .map(|last| last.reported_at);
+    if reported_at.is_none() && !why.is_empty() {
         tracing::warn!(subject = task.subject(), why, "a task has failed; it will be repeated");
-        if let Some((object, reason)) = task.audience() {
+        if let Some((object, reason)) = task.event_target() {
             context.kubernetes.warn(&object, reason, &why).await;
         }
     }
-    let longest = if task.copies_for().is_some() { COPY_PAUSE_MAX } else { BACKOFF_MAX };
-    let pause = match task {
+    let longest = if task.copy_namespace().is_some() { COPY_BACKOFF_MAX } else { BACKOFF_MAX };
+    let backoff = match task {
         // Only a change of objects can help, and that starts a round.
         Task::Refuse { .. } if !why.is_empty() => BACKOFF_MAX,
-        _ => last.map_or(BACKOFF_MIN, |last| (2 * last.pause).min(longest)),
+        _ => last.map_or(BACKOFF_MIN, |last| (2 * last.backoff).min(longest)),
     };
-    let (kind, told) = (std::mem::discriminant(&task), *told.get_or_insert_with(Instant::now));
-    Some(Failure { kind, why, told, pause, retry: Instant::now() + pause })
+    let (kind, reported_at) = (std::mem::discriminant(&task), *reported_at.get_or_insert_with(Instant::now));
+    Some(Failure { kind, why, reported_at, backoff, retry_at: Instant::now() + backoff })
 }

@@ -1,6 +1,6 @@
 //! The names of a volume, and how its PersistentVolume describes it. Later builds must understand both.
 
-use super::claims::Order;
+use super::claims::VolumeRequest;
 use super::lists::Key;
 use common::wire::path::{Route, inode_path};
 use common::{ClusterId, FileId};
@@ -118,11 +118,16 @@ impl Layout {
     }
 
     /// The PersistentVolume for a directory. Its Secret will be in `namespace`.
-    pub fn describe(&self, order: &Order, handle: Handle, namespace: &str) -> PersistentVolume {
-        let name = Some(order.name.clone());
+    pub fn persistent_volume(
+        &self,
+        request: &VolumeRequest,
+        handle: Handle,
+        namespace: &str,
+    ) -> PersistentVolume {
+        let name = Some(request.name.clone());
         let secret = SecretReference { name: name.clone(), namespace: Some(namespace.into()) };
         let mut modes =
-            order.claim.spec.as_ref().and_then(|spec| spec.access_modes.clone()).unwrap_or_default();
+            request.claim.spec.as_ref().and_then(|spec| spec.access_modes.clone()).unwrap_or_default();
         // The kubelet passes only the first mode on.
         modes.sort_by_key(|mode| (mode == "ReadOnlyMany", mode != "ReadWriteMany"));
         let is_for_one_node = self.guards_claims && modes.first().is_some_and(|mode| mode == "ReadWriteOnce");
@@ -131,25 +136,25 @@ impl Layout {
             volume_handle: handle.to_string(),
             // The kubelet ignores `fsGroup` without a type.
             fs_type: Some("cairn".into()),
-            volume_attributes: Some([("path".into(), format!("{}/{}", self.root, order.name))].into()),
+            volume_attributes: Some([("path".into(), format!("{}/{}", self.root, request.name))].into()),
             node_publish_secret_ref: is_for_one_node.then(|| secret.clone()),
             node_stage_secret_ref: Some(secret),
             ..Default::default()
         };
         let spec = PersistentVolumeSpec {
             access_modes: Some(modes),
-            node_affinity: affinity(&order.class),
-            capacity: Some([("storage".into(), order.size.clone())].into()),
-            claim_ref: Some(order.claim.object_ref(&())),
+            node_affinity: affinity(&request.class),
+            capacity: Some([("storage".into(), request.size.clone())].into()),
+            claim_ref: Some(request.claim.object_ref(&())),
             csi: Some(csi),
-            mount_options: order.class.mount_options.clone(),
-            persistent_volume_reclaim_policy: order.class.reclaim_policy.clone(),
-            storage_class_name: Some(order.class.name_any()),
+            mount_options: request.class.mount_options.clone(),
+            persistent_volume_reclaim_policy: request.class.reclaim_policy.clone(),
+            storage_class_name: Some(request.class.name_any()),
             ..Default::default()
         };
         let annotations = Some([(PROVISIONED_BY.into(), self.driver.clone())].into());
         let finalizers =
-            (order.class.reclaim_policy.as_deref() == Some("Delete")).then(|| vec![FINALIZER.into()]);
+            (request.class.reclaim_policy.as_deref() == Some("Delete")).then(|| vec![FINALIZER.into()]);
         let metadata = ObjectMeta { name, annotations, finalizers, ..Default::default() };
         PersistentVolume { metadata, spec: Some(spec), status: None }
     }
@@ -199,7 +204,7 @@ impl Volume {
     }
 
     /// The message that explains why a volume that does not own its directory cannot delete it.
-    pub fn why_it_stays(&self) -> String {
+    pub fn not_owner_message(&self) -> String {
         format!(
             "{} stays, since this PersistentVolume was copied or restored. To delete the files, set its annotation {OWNER}={}",
             self.path,

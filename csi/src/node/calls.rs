@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitCode, Stdio};
 use std::time::Duration;
 
-const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The child exits with this offset plus the errno, which keeps errnos apart from other exit codes.
-const ERRORS_FROM: i32 = 120;
+const ERRNO_EXIT_BASE: i32 = 120;
 
 #[derive(clap::Subcommand)]
 pub enum Call {
@@ -52,7 +52,7 @@ impl Call {
             }
         };
         made.map_or_else(
-            |errno| ExitCode::from((ERRORS_FROM + errno.raw_os_error()) as u8),
+            |errno| ExitCode::from((ERRNO_EXIT_BASE + errno.raw_os_error()) as u8),
             |()| ExitCode::SUCCESS,
         )
     }
@@ -61,14 +61,14 @@ impl Call {
 async fn call(name: &str, path: &Path, more: Option<&OsStr>) -> io::Result<String> {
     let mut command = tokio::process::Command::new("/proc/self/exe");
     command.args(["call", name]).arg(path).args(more).stdin(Stdio::null()).kill_on_drop(true);
-    let Ok(output) = tokio::time::timeout(ANSWERED_WITHIN, command.output()).await else {
-        let why = format!("it has not answered for {} s; do the masters run?", ANSWERED_WITHIN.as_secs());
+    let Ok(output) = tokio::time::timeout(REPLY_TIMEOUT, command.output()).await else {
+        let why = format!("it has not answered for {} s; do the masters run?", REPLY_TIMEOUT.as_secs());
         return Err(io::Error::new(io::ErrorKind::TimedOut, why));
     };
     let output = output?;
     match output.status.code() {
         Some(0) => Ok(String::from_utf8_lossy(&output.stdout).into()),
-        Some(code @ ERRORS_FROM..) => Err(io::Error::from_raw_os_error(code - ERRORS_FROM)),
+        Some(code @ ERRNO_EXIT_BASE..) => Err(io::Error::from_raw_os_error(code - ERRNO_EXIT_BASE)),
         _ => Err(io::Error::other(format!("the call `{name}` has ended with {}", output.status))),
     }
 }
@@ -85,14 +85,14 @@ pub async fn probe(path: &Path) -> io::Result<()> {
 
 /// Total and available bytes.
 pub async fn space(path: &Path) -> io::Result<(u64, u64)> {
-    let said = call("space", path, None).await?;
+    let printed = call("space", path, None).await?;
     let numbers =
-        said.trim().split_once(' ').and_then(|(total, free)| total.parse().ok().zip(free.parse().ok()));
+        printed.trim().split_once(' ').and_then(|(total, free)| total.parse().ok().zip(free.parse().ok()));
     numbers.ok_or_else(|| io::Error::other("the call `space` has printed no numbers"))
 }
 
 /// Gives the top directory to a pod's `fsGroup`, unless it has a group already. New files inherit it.
-pub async fn share(path: &Path, group: u32) -> io::Result<()> {
+pub async fn apply_fs_group(path: &Path, group: u32) -> io::Result<()> {
     call("share", path, Some(group.to_string().as_ref())).await.map(drop)
 }
 

@@ -1,10 +1,10 @@
 //! The keepers of this process: one thread for each mount, whose workers are `cairn mount`.
 
-use crate::hold::{Deposit, Hold};
+use crate::hold::{HeldCopy, Hold};
 use crate::mount_options::WAIT_DEFAULT;
 use crate::records::{Lock, Record, Records, Settings};
 use common_net::{Credential, Standing, standing};
-use mount::{Connection, Custody, Departure, Plan, Wish};
+use mount::{Connection, ExitReason, KeeperCommand, KeeperConfig, MountLock};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io;
@@ -16,10 +16,10 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 /// Pause before the next attempt to take over a mount that another process still serves.
-const AGAIN: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Receives the result of an attempt to mount.
-pub type Mounting = oneshot::Receiver<io::Result<()>>;
+pub type MountResult = oneshot::Receiver<io::Result<()>>;
 
 pub struct Keepers {
     records: Records,
@@ -30,13 +30,13 @@ pub struct Keepers {
     /// serving the kubelet: this process owns it, or the masters refuse its credential.
     threads: Mutex<BTreeMap<String, bool>>,
     is_inheriting: AtomicBool,
-    is_leaving: AtomicBool,
+    is_handing_over: AtomicBool,
 }
 
 impl Keepers {
     pub fn new(records: Records, hold: Hold) -> anyhow::Result<Arc<Keepers>> {
         let program = crate::cairn_program()?;
-        let (is_inheriting, is_leaving) = Default::default();
+        let (is_inheriting, is_handing_over) = Default::default();
         Ok(Arc::new(Keepers {
             records,
             hold,
@@ -44,7 +44,7 @@ impl Keepers {
             program,
             threads: Mutex::default(),
             is_inheriting,
-            is_leaving,
+            is_handing_over,
         }))
     }
 
@@ -62,17 +62,22 @@ impl Keepers {
     }
 
     /// Makes all keepers flush everything and return, although no successor wants their mounts yet.
-    pub fn leave_all(&self) {
-        self.is_leaving.store(true, Relaxed);
+    pub fn hand_over_all(&self) {
+        self.is_handing_over.store(true, Relaxed);
     }
 
     /// Creates the record of a new mount, and starts its keeper.
-    pub fn mount(self: &Arc<Self>, settings: &Settings, credential: &str) -> io::Result<(Record, Mounting)> {
-        let ((record, owner), (tell, told)) = (self.records.add(settings, credential)?, oneshot::channel());
-        let mut custody = MountCustody::new(self, &record);
-        (custody.owner, custody.mounted) = (Some(owner), Some(tell));
-        self.start(custody, None)?;
-        Ok((record, told))
+    pub fn mount(
+        self: &Arc<Self>,
+        settings: &Settings,
+        credential: &str,
+    ) -> io::Result<(Record, MountResult)> {
+        let ((record, owner), (sender, receiver)) =
+            (self.records.add(settings, credential)?, oneshot::channel());
+        let mut mount_lock = RecordLock::new(self, &record);
+        (mount_lock.owner, mount_lock.mounted) = (Some(owner), Some(sender));
+        self.start(mount_lock, None)?;
+        Ok((record, receiver))
     }
 
     /// Starts a keeper for each mount that has none in this process. Returns whether no other process owns a mount that
@@ -85,23 +90,23 @@ impl Keepers {
             if thread.is_some() {
                 continue;
             }
-            record.collect();
+            record.remove_if_retired();
             if !record.is_retired()
                 && !record.has_ended()
                 && let Some(connection) = self.hold.get(&record)
             {
-                self.start(MountCustody::new(self, &record), Some(connection))?;
+                self.start(RecordLock::new(self, &record), Some(connection))?;
             }
         }
         Ok(is_complete)
     }
 
-    fn start(&self, custody: MountCustody, connection: Option<Connection>) -> io::Result<()> {
-        self.threads().insert(custody.record.key().into(), custody.owner.is_some());
-        std::thread::Builder::new().name("keeper".into()).spawn(move || custody.keep(connection)).map(drop)
+    fn start(&self, mount_lock: RecordLock, connection: Option<Connection>) -> io::Result<()> {
+        self.threads().insert(mount_lock.record.key().into(), mount_lock.owner.is_some());
+        std::thread::Builder::new().name("keeper".into()).spawn(move || mount_lock.keep(connection)).map(drop)
     }
 
-    fn plan(&self, record: &Record) -> io::Result<Plan> {
+    fn config(&self, record: &Record) -> io::Result<KeeperConfig> {
         let Settings { point, root, options, .. } = record.settings()?;
         let mut arguments: Vec<OsString> =
             vec!["cairn".into(), "--cluster".into(), record.credential_file().into()];
@@ -114,31 +119,31 @@ impl Keepers {
         ]);
         // A pod cannot remount, so the keeper waits long for a worker, even if the option `wait` is short.
         let wait = Duration::from_secs(options.wait_seconds().max(WAIT_DEFAULT).into());
-        Ok(Plan { point, program: self.program.clone(), arguments, wait })
+        Ok(KeeperConfig { point, program: self.program.clone(), arguments, wait })
     }
 }
 
 /// Connects one keeper to the locks of its record, and to `hold`.
-struct MountCustody {
+struct RecordLock {
     keepers: Arc<Keepers>,
     record: Record,
     owner: Option<Lock>,
     _held: Option<Lock>,
-    wish_to_own: Option<Lock>,
-    deposit: Option<Deposit>,
+    takeover_request: Option<Lock>,
+    held_copy: Option<HeldCopy>,
     mounted: Option<oneshot::Sender<io::Result<()>>>,
 }
 
-impl MountCustody {
-    fn new(keepers: &Arc<Keepers>, record: &Record) -> MountCustody {
+impl RecordLock {
+    fn new(keepers: &Arc<Keepers>, record: &Record) -> RecordLock {
         let (keepers, record) = (keepers.clone(), record.clone());
-        MountCustody {
+        RecordLock {
             _held: record.hold(),
             keepers,
             record,
             owner: None,
-            wish_to_own: None,
-            deposit: None,
+            takeover_request: None,
+            held_copy: None,
             mounted: None,
         }
     }
@@ -146,27 +151,27 @@ impl MountCustody {
     fn keep(mut self, connection: Option<Connection>) {
         let volume = self.record.settings().map(|settings| settings.volume).unwrap_or_default();
         let _span = tracing::info_span!("mount", key = self.record.key(), volume).entered();
-        let plan = self.keepers.plan(&self.record);
-        let kept = plan.and_then(|plan| mount::keep_in_custody(plan, connection, &mut self));
-        self.wish_to_own = None;
+        let config = self.keepers.config(&self.record);
+        let kept = config.and_then(|config| mount::keep_with_lock(config, connection, &mut self));
+        self.takeover_request = None;
         match (&kept, self.owner.is_some()) {
-            (Ok(Departure::Left), _) => return tracing::info!("left to another process"),
+            (Ok(ExitReason::HandedOver), _) => return tracing::info!("left to another process"),
             (Err(error), false) => {
                 tracing::error!(%error, "cannot take this mount over; trying again");
                 // A mount whose credential is refused is useless, and must not stall an upgrade.
                 if self.is_refused() {
                     self.keepers.threads().insert(self.record.key().into(), true);
                 }
-                return std::thread::sleep(AGAIN);
+                return std::thread::sleep(RETRY_DELAY);
             }
             (Err(error), true) => tracing::error!(%error, "this mount has ended"),
-            (Ok(Departure::Ended), _) => tracing::info!("unmounted"),
+            (Ok(ExitReason::Ended), _) => tracing::info!("unmounted"),
         }
         if let Err(error) = self.record.end() {
             tracing::error!(%error, "cannot record the end of this mount");
         }
-        if let Some((tell, error)) = self.mounted.take().zip(kept.err()) {
-            let _ = tell.send(Err(error));
+        if let Some((sender, error)) = self.mounted.take().zip(kept.err()) {
+            let _ = sender.send(Err(error));
         }
     }
 
@@ -177,29 +182,29 @@ impl MountCustody {
         matches!(self.keepers.runtime.block_on(standing(&credential, &file.masters)), Standing::Refused(_))
     }
 
-    fn renew_deposit(&mut self) {
-        self.deposit.iter_mut().for_each(|deposit| deposit.renew(&self.keepers.hold, &self.record));
+    fn renew_held_copy(&mut self) {
+        self.held_copy.iter_mut().for_each(|held_copy| held_copy.renew(&self.keepers.hold, &self.record));
     }
 }
 
-impl Drop for MountCustody {
+impl Drop for RecordLock {
     fn drop(&mut self) {
         self.owner = None;
-        self.record.collect();
+        self.record.remove_if_retired();
         self.keepers.threads().remove(self.record.key());
     }
 }
 
-impl Custody for MountCustody {
+impl MountLock for RecordLock {
     fn acquire(&mut self, is_ready: bool) -> bool {
         // `hold` ends a mount only while it blocks the owner lock, so check `has_ended` after taking that
         // lock.
         self.owner = self.record.own().filter(|_| !self.record.has_ended());
         if self.owner.is_some() {
-            self.wish_to_own = None;
+            self.takeover_request = None;
             self.keepers.threads().insert(self.record.key().into(), true);
-        } else if is_ready && self.wish_to_own.is_none() {
-            self.wish_to_own = self.record.want();
+        } else if is_ready && self.takeover_request.is_none() {
+            self.takeover_request = self.record.request_takeover();
         }
         self.owner.is_some()
     }
@@ -209,28 +214,28 @@ impl Custody for MountCustody {
             tracing::warn!("before Linux 6.9, this mount ends with its worker or with this pod");
             self.record.pin()?;
         }
-        self.deposit = connection.map(Deposit::new);
-        self.renew_deposit();
+        self.held_copy = connection.map(HeldCopy::new);
+        self.renew_held_copy();
         Ok(())
     }
 
     fn on_serving(&mut self) {
         tracing::info!("a new worker serves");
-        if let Some(tell) = self.mounted.take() {
-            let _ = tell.send(Ok(()));
+        if let Some(sender) = self.mounted.take() {
+            let _ = sender.send(Ok(()));
         }
     }
 
-    fn wish(&mut self) -> Wish {
-        self.renew_deposit();
+    fn command(&mut self) -> KeeperCommand {
+        self.renew_held_copy();
         let leaves = match self.owner {
-            Some(_) => self.keepers.is_leaving.load(Relaxed) || self.record.is_wanted(),
+            Some(_) => self.keepers.is_handing_over.load(Relaxed) || self.record.is_takeover_requested(),
             None => !self.keepers.is_inheriting.load(Relaxed) || self.record.has_ended(),
         };
         match () {
-            () if self.record.is_retired() => Wish::Stop,
-            () if leaves => Wish::Leave,
-            () => Wish::Keep,
+            () if self.record.is_retired() => KeeperCommand::Stop,
+            () if leaves => KeeperCommand::HandOver,
+            () => KeeperCommand::Continue,
         }
     }
 }

@@ -23,8 +23,8 @@ const END_HEADERS: u8 = 4;
 /// The default limit of a frame. The requests of a connection together may not be longer either.
 const BYTES_MAX: usize = 16 * 1024;
 /// In HPACK (RFC 7541): entry 8 of the static table, `:status: 200`, and a header with a literal name and value.
-const BEGINNING: &[u8] = b"\x88\x00\x0ccontent-type\x10application/grpc";
-const ENDING: &[u8] = b"\x00\x0bgrpc-status\x010";
+const RESPONSE_HEADERS: &[u8] = b"\x88\x00\x0ccontent-type\x10application/grpc";
+const RESPONSE_TRAILERS: &[u8] = b"\x00\x0bgrpc-status\x010";
 /// A message of gRPC follows a flag for compression and its length.
 const PREFIX_BYTES: usize = 5;
 
@@ -60,14 +60,14 @@ pub fn answer(driver: &str, endpoint: &Path) -> Arc<[u8]> {
 }
 
 pub async fn serve(listener: UnixListener, answer: Arc<[u8]>) {
-    rpc::accept(listener, |stream| converse(stream, answer.clone())).await
+    rpc::accept(listener, |stream| serve_connection(stream, answer.clone())).await
 }
 
 fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }
 
-async fn converse(mut socket: UnixStream, answer: Arc<[u8]>) -> io::Result<()> {
+async fn serve_connection(mut socket: UnixStream, answer: Arc<[u8]>) -> io::Result<()> {
     socket.read_exact(&mut [0; PREFACE_BYTES]).await?;
     socket.write_all(&frame(SETTINGS, 0, 0, &[])).await?;
     let (mut requests, mut received) = (BTreeMap::<u32, Vec<u8>>::new(), 0);
@@ -91,11 +91,11 @@ async fn converse(mut socket: UnixStream, answer: Arc<[u8]>) -> io::Result<()> {
                     continue;
                 }
                 log_status(&requests.remove(&stream).unwrap_or_default());
-                let head = frame(HEADERS, END_HEADERS, stream, BEGINNING);
+                let head = frame(HEADERS, END_HEADERS, stream, RESPONSE_HEADERS);
                 [
                     head,
                     frame(DATA, 0, stream, &answer),
-                    frame(HEADERS, END_HEADERS | END_STREAM, stream, ENDING),
+                    frame(HEADERS, END_HEADERS | END_STREAM, stream, RESPONSE_TRAILERS),
                 ]
                 .concat()
             }

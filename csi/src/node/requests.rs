@@ -18,7 +18,7 @@ pub struct Target {
     pub path: PathBuf,
     pub is_read_only: bool,
     /// Whether no other pod may have the volume meanwhile.
-    pub is_sole: bool,
+    pub is_single_pod: bool,
     /// The pod's `fsGroup`.
     pub group: Option<u32>,
 }
@@ -89,9 +89,9 @@ pub fn publish(request: Publish, node: &str) -> Result<(PathBuf, Target), Status
     let group = Some(&group).filter(|group| !group.is_empty()).map(parse).transpose()?;
     let is_read_only = request.readonly || READER_MODES.contains(&mode);
     let assignment = request.secrets.get(one_node::ENTRY).map(|entry| Assignment::parse(entry.as_bytes()));
-    if let Some(why) = assignment.and_then(|assignment| assignment.objection(node, is_read_only)) {
+    if let Some(why) = assignment.and_then(|assignment| assignment.reason_to_wait(node, is_read_only)) {
         return Err(Status::failed_precondition(why));
     }
-    let target = Target { path: target, is_read_only, is_sole: mode == SINGLE_WRITER_MODE, group };
+    let target = Target { path: target, is_read_only, is_single_pod: mode == SINGLE_WRITER_MODE, group };
     Ok((path("staging_target_path", &request.staging_target_path)?, target))
 }

@@ -15,10 +15,10 @@ use std::time::{Duration, Instant};
 use tonic::Status;
 
 /// Timeout for mounting. The kubelet would wait for two minutes, but shows no reason until it gets a reply.
-const MOUNTED_WITHIN: Duration = Duration::from_secs(20);
+const MOUNT_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long `unstage` waits until written data is saved. After that, the worker goes on by itself.
-const SAVED_WITHIN: Duration = Duration::from_secs(20);
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub struct Staging {
     records: Records,
@@ -28,15 +28,15 @@ pub struct Staging {
 }
 
 /// An exclusive lock on mounting and unmounting at one path.
-struct Turn<'a>(&'a Staging, &'a Path);
+struct PathLock<'a>(&'a Staging, &'a Path);
 
-impl Drop for Turn<'_> {
+impl Drop for PathLock<'_> {
     fn drop(&mut self) {
         self.0.busy.lock().expect("never poisoned").remove(self.1);
     }
 }
 
-fn failed(action: &str, path: &Path) -> impl FnOnce(io::Error) -> Status {
+fn to_status(action: &str, path: &Path) -> impl FnOnce(io::Error) -> Status {
     let what = format!("{action} {}", path.display());
     move |error| match error.kind() {
         ErrorKind::TimedOut => Status::unavailable(format!("{what}: {error}")),
@@ -46,13 +46,13 @@ fn failed(action: &str, path: &Path) -> impl FnOnce(io::Error) -> Status {
 
 /// The mount of a cluster that is on top at a path. This sends no request to it.
 fn mounted_at(path: &Path) -> Result<Option<MountEntry>, Status> {
-    let entry = mount::fuse_mount_at(path).map_err(failed("look for a mount at", path))?;
+    let entry = mount::fuse_mount_at(path).map_err(to_status("look for a mount at", path))?;
     Ok(entry.filter(|entry| entry.kind == "fuse.cairn"))
 }
 
 async fn detach_all(path: &Path) -> Result<(), Status> {
     while mounted_at(path)?.is_some() {
-        calls::detach(path).await.map_err(failed("unmount", path))?;
+        calls::detach(path).await.map_err(to_status("unmount", path))?;
     }
     Ok(())
 }
@@ -62,10 +62,10 @@ impl Staging {
         Staging { records, keepers, busy: Mutex::default() }
     }
 
-    fn turn<'a>(&'a self, path: &'a Path) -> Result<Turn<'a>, Status> {
+    fn lock_path<'a>(&'a self, path: &'a Path) -> Result<PathLock<'a>, Status> {
         let is_free = self.busy.lock().expect("never poisoned").insert(path.into());
         let busy = || Status::aborted(format!("another operation is in progress at {}", path.display()));
-        is_free.then(|| Turn(self, path)).ok_or_else(busy)
+        is_free.then(|| PathLock(self, path)).ok_or_else(busy)
     }
 
     fn record_of(&self, entry: &MountEntry) -> Option<(Record, Settings)> {
@@ -74,14 +74,14 @@ impl Staging {
     }
 
     fn records_at(&self, point: &Path) -> Result<Vec<(Record, Settings)>, Status> {
-        self.records.at(point).map_err(failed("find the records of", point))
+        self.records.at(point).map_err(to_status("find the records of", point))
     }
 
     /// The mount at a staging path; `None` if there is none, or if it is dead.
     ///
     /// # Errors
     /// The mount is alive, but a pod could not use it now.
-    async fn working(&self, point: &Path) -> Result<Option<(Record, Settings)>, Status> {
+    async fn live_mount(&self, point: &Path) -> Result<Option<(Record, Settings)>, Status> {
         let Some(staged) = mounted_at(point)?.and_then(|entry| self.record_of(&entry)) else {
             return Ok(None);
         };
@@ -89,7 +89,7 @@ impl Staging {
             Ok(()) => Ok(Some(staged)),
             Err(error) if calls::is_dead(&error) => Ok(None),
             Err(error) if error.kind() == ErrorKind::TimedOut => {
-                Err(failed("use the mount at", point)(error))
+                Err(to_status("use the mount at", point)(error))
             }
             Err(error) => Err(Status::unavailable(format!(
                 "the mount of volume {} fails with: {error}. If its credential was removed, replace the Secret, and stop all \
@@ -100,8 +100,8 @@ impl Staging {
     }
 
     pub async fn stage(&self, settings: &Settings, credential: &str) -> Result<(), Status> {
-        let _turn = self.turn(&settings.point)?;
-        let Some((_, staged)) = self.working(&settings.point).await? else {
+        let _lock = self.lock_path(&settings.point)?;
+        let Some((_, staged)) = self.live_mount(&settings.point).await? else {
             return self.mount(settings, credential).await.map(drop);
         };
         // Changed mount options take effect only after the volume's last pod on this node has gone.
@@ -122,20 +122,20 @@ impl Staging {
         detach_all(point).await?;
         let earlier = self.records_at(point)?;
         let (record, mounting) =
-            self.keepers.mount(settings, credential).map_err(failed("mount at", point))?;
-        let why = match tokio::time::timeout(MOUNTED_WITHIN, mounting).await {
+            self.keepers.mount(settings, credential).map_err(to_status("mount at", point))?;
+        let why = match tokio::time::timeout(MOUNT_TIMEOUT, mounting).await {
             Ok(Ok(Ok(()))) => {
                 earlier
                     .iter()
                     .try_for_each(|(record, _)| record.retire())
-                    .map_err(failed("replace", point))?;
+                    .map_err(to_status("replace", point))?;
                 return Ok(record);
             }
             Ok(Ok(Err(error))) => error.to_string(),
             Ok(Err(_)) => "the driver is being replaced".into(),
-            Err(_) => format!("no master has answered for {} s", MOUNTED_WITHIN.as_secs()),
+            Err(_) => format!("no master has answered for {} s", MOUNT_TIMEOUT.as_secs()),
         };
-        record.retire().map_err(failed("give up the mount at", point))?;
+        record.retire().map_err(to_status("give up the mount at", point))?;
         // After `Unavailable`, the kubelet unstages the volume later, in case it was mounted after all.
         Err(Status::unavailable(format!("cannot mount volume {}: {why}", settings.volume)))
     }
@@ -145,7 +145,7 @@ impl Staging {
     pub async fn end_lost_mounts(&self) -> anyhow::Result<()> {
         for record in self.records.all()?.iter().filter(|record| !record.has_ended() && record.is_lost()) {
             let point = record.settings()?.point;
-            let Ok(_turn) = self.turn(&point) else { continue };
+            let Ok(_lock) = self.lock_path(&point) else { continue };
             if mounted_at(&point)?.is_some_and(|entry| entry.source == record.key()) {
                 tracing::error!(
                     mount = record.key(),
@@ -159,7 +159,7 @@ impl Staging {
     }
 
     pub async fn unstage(&self, volume: &str, point: &Path) -> Result<(), Status> {
-        let _turn = self.turn(point)?;
+        let _lock = self.lock_path(point)?;
         let records = self.records_at(point)?;
         if records.iter().any(|(record, settings)| !record.is_retired() && settings.volume != volume) {
             return Ok(());
@@ -169,37 +169,37 @@ impl Staging {
         records
             .iter()
             .try_for_each(|(record, _)| record.retire())
-            .map_err(failed("end the mount at", point))?;
+            .map_err(to_status("end the mount at", point))?;
         let began = Instant::now();
-        while records.iter().any(|(record, _)| record.is_owned()) && began.elapsed() < SAVED_WITHIN {
-            tokio::time::sleep(LOOK_EVERY).await;
+        while records.iter().any(|(record, _)| record.is_owned()) && began.elapsed() < FLUSH_TIMEOUT {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
     /// The working mount of a staged volume. A dead one is replaced: the kubelet does not stage a volume again as long as any
     /// pod of the node wants it.
-    async fn staged(&self, volume: &str, point: &Path) -> Result<(Record, Settings), Status> {
+    async fn live_or_remounted(&self, volume: &str, point: &Path) -> Result<(Record, Settings), Status> {
         let not_staged =
             || Status::failed_precondition(format!("volume {volume} is not staged at {}", point.display()));
-        if let Some(staged) = self.working(point).await? {
+        if let Some(staged) = self.live_mount(point).await? {
             return Some(staged).filter(|(_, settings)| settings.volume == volume).ok_or_else(not_staged);
         }
-        let _turn = self.turn(point)?;
-        if self.working(point).await?.is_some() {
+        let _lock = self.lock_path(point)?;
+        if self.live_mount(point).await?.is_some() {
             return Err(Status::aborted(format!("another operation has just mounted {}", point.display())));
         }
         let mut records = self.records_at(point)?.into_iter();
         let found = records.find(|(record, settings)| !record.is_retired() && settings.volume == volume);
         let (dead, settings) = found.ok_or_else(not_staged)?;
         let credential =
-            std::fs::read_to_string(dead.credential_file()).map_err(failed("mount again at", point))?;
+            std::fs::read_to_string(dead.credential_file()).map_err(to_status("mount again at", point))?;
         Ok((self.mount(&settings, &credential).await?, settings))
     }
 
     pub async fn publish(&self, volume: &str, point: &Path, target: &Target) -> Result<(), Status> {
-        let _turn = self.turn(&target.path)?;
-        let (record, settings) = self.staged(volume, point).await?;
+        let _lock = self.lock_path(&target.path)?;
+        let (record, settings) = self.live_or_remounted(volume, point).await?;
         let is_read_only = target.is_read_only || settings.options.is_read_only();
         if let Some(entry) = mounted_at(&target.path)? {
             let is_other = self.record_of(&entry).is_some_and(|(_, other)| other.volume != volume);
@@ -214,40 +214,40 @@ impl Staging {
             }
             detach_all(&target.path).await?;
         }
-        if target.is_sole {
+        if target.is_single_pod {
             if let Some(other) = record.sole_target()
                 && mounted_at(&other)?.is_some()
             {
                 let why = format!("the volume is for one pod only, and published at {}", other.display());
                 return Err(Status::failed_precondition(why));
             }
-            record.set_sole_target(&target.path).map_err(failed("record", &target.path))?;
+            record.set_sole_target(&target.path).map_err(to_status("record", &target.path))?;
         }
         if let Some(group) = target.group.filter(|group| *group != 0 && !is_read_only) {
-            match calls::share(point, group).await {
+            match calls::apply_fs_group(point, group).await {
                 // The credential is read-only.
                 Err(error)
                     if matches!(
                         error.kind(),
                         ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem
                     ) => {}
-                shared => shared.map_err(failed("apply fsGroup to", point))?,
+                shared => shared.map_err(to_status("apply fsGroup to", point))?,
             }
         }
-        bind(&settings, &target.path, is_read_only).map_err(failed("bind the volume to", &target.path))?;
+        bind(&settings, &target.path, is_read_only).map_err(to_status("bind the volume to", &target.path))?;
         // If the staging path was unmounted meanwhile, the bind mount shows a local directory.
         if mounted_at(&target.path)?.is_none() {
-            calls::detach(&target.path).await.map_err(failed("unmount", &target.path))?;
+            calls::detach(&target.path).await.map_err(to_status("unmount", &target.path))?;
             return Err(Status::aborted(format!("{} was unmounted meanwhile", point.display())));
         }
         Ok(())
     }
 
     pub async fn unpublish(&self, target: &Path) -> Result<(), Status> {
-        let _turn = self.turn(target)?;
+        let _lock = self.lock_path(target)?;
         detach_all(target).await?;
         match std::fs::remove_dir(target) {
-            Err(error) if error.kind() != ErrorKind::NotFound => Err(failed("remove", target)(error)),
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(to_status("remove", target)(error)),
             _ => Ok(()),
         }
     }
@@ -276,7 +276,7 @@ fn bind(staged: &Settings, target: &Path, is_read_only: bool) -> io::Result<()> 
     let private = std::env::temp_dir().join(format!("{:016x}", rand::random::<u64>()));
     std::fs::create_dir(&private)?;
     let mut flags = MountFlags::BIND | MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV;
-    flags.set(MountFlags::NOEXEC, staged.options.forbids_programs());
+    flags.set(MountFlags::NOEXEC, staged.options.is_noexec());
     let bound = mount_bind(&staged.point, &private).and_then(|()| {
         let bound = mount_remount(&private, flags, "").and_then(|()| mount_bind(&private, target));
         unmount(&private, UnmountFlags::DETACH).and(bound)

@@ -8,7 +8,7 @@ use client::{Client, Config};
 use std::path::Path;
 use std::time::Duration;
 
-const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of inodes of a volume without a quota of entries, as `df -i` shows it.
 const ENTRIES_UNLIMITED: u64 = u32::MAX as u64;
 const HAS_ENDED: &str = "the mount has ended, so programs get ENOTCONN: delete this pod, and a new one works";
@@ -44,7 +44,7 @@ async fn inodes(record: &Record, settings: &Settings) -> anyhow::Result<VolumeUs
     let file = client::read_client_file(&record.credential_file()).map_err(anyhow::Error::msg)?;
     let root = settings.root.as_deref().or(file.path.as_deref()).unwrap_or("/");
     let config = Config::of_file(&file).map_err(anyhow::Error::msg)?;
-    let client = Client::new(Config { deadline: ANSWERED_WITHIN, ..config })?;
+    let client = Client::new(Config { deadline: REPLY_TIMEOUT, ..config })?;
     let found = client.usage(root.as_bytes()).await;
     client.close().await;
     let found = found?;

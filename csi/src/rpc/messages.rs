@@ -4,7 +4,7 @@
 use prost::Message;
 use std::collections::BTreeMap;
 
-pub type Texts = BTreeMap<String, String>;
+pub type StringMap = BTreeMap<String, String>;
 
 /// A capability of the plugin.
 pub const CONTROLLER_SERVICE: i32 = 1;
@@ -99,9 +99,9 @@ pub struct Stage {
     #[prost(message, optional, tag = "4")]
     pub volume_capability: Option<VolumeCapability>,
     #[prost(btree_map = "string, string", tag = "5")]
-    pub secrets: Texts,
+    pub secrets: StringMap,
     #[prost(btree_map = "string, string", tag = "6")]
-    pub volume_context: Texts,
+    pub volume_context: StringMap,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -117,7 +117,7 @@ pub struct Publish {
     #[prost(bool, tag = "6")]
     pub readonly: bool,
     #[prost(btree_map = "string, string", tag = "7")]
-    pub secrets: Texts,
+    pub secrets: StringMap,
 }
 
 /// The requests to unstage, to unpublish, and for statistics.
@@ -186,7 +186,7 @@ pub struct CreateSnapshot {
     #[prost(string, tag = "2")]
     pub name: String,
     #[prost(btree_map = "string, string", tag = "4")]
-    pub parameters: Texts,
+    pub parameters: StringMap,
 }
 
 #[derive(Clone, PartialEq, Message)]

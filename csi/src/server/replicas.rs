@@ -2,7 +2,7 @@
 //! earlier builds, which give no verdict on a stop.
 
 use super::stops::Server;
-use super::{AGAIN, ANSWERED_WITHIN};
+use super::{REPLY_TIMEOUT, RETRY_DELAY};
 use anyhow::{Context, bail};
 use common::wire::client_master::{MasterReply, MasterRequest, Status};
 use futures::future::join_all;
@@ -12,7 +12,7 @@ async fn statuses(server: &Server) -> anyhow::Result<Vec<Status>> {
     let masters = server.masters()?;
     let status = async |address: &String| {
         let connection = masters.dial(address).await?;
-        match connection.call(&MasterRequest::Status, 0, vec![], ANSWERED_WITHIN).await?.0 {
+        match connection.call(&MasterRequest::Status, 0, vec![], REPLY_TIMEOUT).await?.0 {
             MasterReply::Status(status) => Ok(status),
             _ => bail!("{address} has refused to tell its status"),
         }
@@ -25,7 +25,7 @@ async fn statuses(server: &Server) -> anyhow::Result<Vec<Status>> {
 }
 
 /// The reason why the server must not stop yet, if any.
-pub async fn objection(server: &Server, is_master: bool) -> anyhow::Result<Option<&'static str>> {
+pub async fn reason_to_wait(server: &Server, is_master: bool) -> anyhow::Result<Option<&'static str>> {
     let all = statuses(server).await?;
     Ok(match is_master {
         true => (all.len() < server.masters.len()).then_some("not all masters answer"),
@@ -35,8 +35,8 @@ pub async fn objection(server: &Server, is_master: bool) -> anyhow::Result<Optio
 
 /// Returns when no chunk lacks a replica. The kubelet shows an error in an event, and stops the server.
 pub async fn wait(server: &Server) -> anyhow::Result<()> {
-    while objection(server, false).await?.is_some() {
-        tokio::time::sleep(AGAIN).await;
+    while reason_to_wait(server, false).await?.is_some() {
+        tokio::time::sleep(RETRY_DELAY).await;
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! The stop hook and the startup probe of a server's pod. The leading master decides whether the cluster can spare the server.
 //! The server asks with its own certificate, so its pod needs no administrator's.
 
-use super::{AGAIN, replicas};
+use super::{RETRY_DELAY, replicas};
 use anyhow::{Context, ensure};
 use common::wire::Caller;
 use common::wire::client_master::{MasterReply, MasterRequest};
@@ -17,9 +17,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-const ANSWERED_WITHIN: Duration = Duration::from_secs(5);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Without a verdict for this long, the cluster has stopped already or was uninstalled, and the server may stop, too.
-const SILENT_MAX: Duration = Duration::from_secs(30);
+const NO_VERDICT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Length of the maintenance of a server that will not return. It only keeps a second server from stopping at
 /// the same time.
 const LAST_MAINTENANCE: Duration = Duration::from_secs(60);
@@ -37,16 +37,16 @@ pub struct Server {
 
 /// What Kubernetes means to do with this pod.
 #[derive(Clone, Copy, Debug, Default)]
-struct Intent {
+struct StopIntent {
     /// The StatefulSet was scaled down, so no pod of this name follows.
     is_final: bool,
     /// The deletion was forced, or all pods of the StatefulSet are to stop.
     is_urgent: bool,
 }
 
-impl Intent {
+impl StopIntent {
     /// The chart names the pod in the environment, since the kubelet expands no variables in the command of a hook.
-    async fn read(api: &kube::Client) -> anyhow::Result<Intent> {
+    async fn read(api: &kube::Client) -> anyhow::Result<StopIntent> {
         let (name, uid) = (std::env::var("POD")?, std::env::var("POD_UID")?);
         let pod = Api::<Pod>::default_namespaced(api.clone()).get_opt(&name).await?;
         // The kubelet does not end a hook when the grace period is shortened later.
@@ -57,12 +57,12 @@ impl Intent {
         let set = Api::<StatefulSet>::default_namespaced(api.clone()).get_opt(set).await?;
         let (replicas, number) = (set.and_then(|set| set.spec?.replicas), number.parse::<i32>()?);
         let is_final = replicas.is_some_and(|replicas| number >= replicas);
-        Ok(Intent { is_final, is_urgent: is_forced || replicas == Some(0) })
+        Ok(StopIntent { is_final, is_urgent: is_forced || replicas == Some(0) })
     }
 }
 
 /// Writes a line to the server's log, unless it repeats the previous line.
-fn tell(last: &mut String, line: String) {
+fn log_once(last: &mut String, line: String) {
     if *last != line
         && let Ok(mut log) = std::fs::File::options().append(true).open(SERVER_LOG)
     {
@@ -92,8 +92,8 @@ impl Server {
         ))
     }
 
-    async fn ask(&self, wish: StopWish) -> anyhow::Result<StopVerdict> {
-        let (request, deadline) = (MasterRequest::Stop { who: None, wish }, Instant::now() + ANSWERED_WITHIN);
+    async fn request_verdict(&self, wish: StopWish) -> anyhow::Result<StopVerdict> {
+        let (request, deadline) = (MasterRequest::Stop { who: None, wish }, Instant::now() + REPLY_TIMEOUT);
         match self.masters()?.ask(&request, Wait::Agreement, deadline).await? {
             MasterReply::Stops(mut verdicts) => verdicts.pop().context("the masters have given no verdict"),
             MasterReply::Refused { code, about, .. } => {
@@ -106,56 +106,58 @@ impl Server {
     /// Returns when the server may stop. After an error it stops, too, and the kubelet shows the error in an event.
     pub async fn leave(&self, away_for: Duration) -> anyhow::Result<()> {
         let api = crate::api::connect().await;
-        let (mut silent_since, mut told, mut told_of_api) = (None, String::new(), String::new());
+        let (mut silent_since, mut last_line, mut last_api_line) = (None, String::new(), String::new());
         loop {
             let intent = match &api {
-                Ok(api) => Intent::read(api).await.map_err(|error| format!("{error:#}")),
+                Ok(api) => StopIntent::read(api).await.map_err(|error| format!("{error:#}")),
                 Err(error) => Err(format!("{error:#}")),
             };
             // Without the API server, the masters' verdict alone decides.
             let intent = intent.unwrap_or_else(|why| {
-                tell(
-                    &mut told_of_api,
+                log_once(
+                    &mut last_api_line,
                     format!("cannot see whether the deletion of this pod is forced: {why}"),
                 );
-                Intent::default()
+                StopIntent::default()
             });
             let ms = if intent.is_final { LAST_MAINTENANCE } else { away_for }.as_millis() as u64;
-            match self.objection(ms, &mut told).await {
+            match self.reason_to_wait(ms, &mut last_line).await {
                 Ok(None) => return Ok(()),
                 _ if intent.is_urgent => return Ok(()),
                 Ok(Some(why)) => {
                     silent_since = None;
-                    tell(&mut told, format!("the cluster cannot spare this server yet: {why}"));
+                    log_once(&mut last_line, format!("the cluster cannot spare this server yet: {why}"));
                 }
-                Err(error) if silent_since.get_or_insert_with(Instant::now).elapsed() > SILENT_MAX => {
+                Err(error)
+                    if silent_since.get_or_insert_with(Instant::now).elapsed() > NO_VERDICT_TIMEOUT =>
+                {
                     return Err(error.context("no master says whether the cluster can spare this server"));
                 }
                 Err(_) => {
-                    let seconds = SILENT_MAX.as_secs();
-                    tell(
-                        &mut told,
+                    let seconds = NO_VERDICT_TIMEOUT.as_secs();
+                    log_once(
+                        &mut last_line,
                         format!("no leading master answers; this server stops if that lasts for {seconds} s"),
                     );
                 }
             }
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
     /// Announces a maintenance of this length, or returns why the stop has to wait. An error means that no leader answers.
-    async fn objection(&self, ms: u64, told: &mut String) -> anyhow::Result<Option<String>> {
+    async fn reason_to_wait(&self, ms: u64, last_line: &mut String) -> anyhow::Result<Option<String>> {
         let accepts = StopCost::Unavoidable;
-        match self.ask(StopWish::Begin { ms, accepts }).await {
+        match self.request_verdict(StopWish::Begin { ms, accepts }).await {
             Ok(verdict) if verdict.allows(accepts) => {
                 let although = if verdict.why.is_empty() { "" } else { ", although " };
-                tell(told, format!("{} stops now{although}{}", verdict.who, verdict.why));
+                log_once(last_line, format!("{} stops now{although}{}", verdict.who, verdict.why));
                 Ok(None)
             }
             Ok(verdict) => Ok(Some(verdict.why)),
             Err(error) => match code(&error) {
                 Some(Code::BadBody) => {
-                    Ok(replicas::objection(self, self.is_master()).await?.map(String::from))
+                    Ok(replicas::reason_to_wait(self, self.is_master()).await?.map(String::from))
                 }
                 // The server is not a member of the cluster, so it may stop.
                 Some(Code::CredentialRemoved | Code::NoSuchStore | Code::BadArgument) => Ok(None),
@@ -171,8 +173,8 @@ impl Server {
     }
 
     /// Ends the maintenance of this server, so that the next one can stop.
-    pub async fn come_back(&self) -> anyhow::Result<()> {
-        let verdict = match self.ask(StopWish::Ask).await {
+    pub async fn end_maintenance(&self) -> anyhow::Result<()> {
+        let verdict = match self.request_verdict(StopWish::Ask).await {
             // The masters are of an earlier build, or this server is not in service yet. So it has announced nothing.
             Err(error)
                 if matches!(code(&error), Some(Code::BadBody | Code::BadArgument | Code::NoSuchStore)) =>
@@ -183,7 +185,7 @@ impl Server {
         };
         if verdict.left_ms > 0 {
             ensure!(verdict.is_up, "{} is not back in service yet", verdict.who);
-            self.ask(StopWish::End).await?;
+            self.request_verdict(StopWish::End).await?;
         }
         Ok(())
     }

@@ -11,11 +11,11 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::{Duration, Instant};
 
 /// Interval at which `close` checks for requests in progress.
-const LOOK_EVERY: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// How a request is treated if its worker exits before the reply.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Repeat {
+pub enum ReplayPolicy {
     /// The next worker repeats the request. A hand-over waits for it.
     Safe,
     /// Like `Safe`, but a hand-over does not wait, since the request may be blocked on a file lock.
@@ -30,7 +30,7 @@ pub struct Admission {
     journal: Arc<Journal>,
     /// Unrepeatable requests that earlier workers had started. The few that were already answered are never
     /// removed.
-    begun: Mutex<HashMap<u64, Record>>,
+    started: Mutex<HashMap<u64, Record>>,
     /// Whether to refuse all requests resent from earlier workers, because one of them may cause the crashes.
     refuses_resent: AtomicBool,
     in_progress: AtomicUsize,
@@ -51,7 +51,7 @@ impl Drop for InProgress {
 /// Marks a request as admitted. Drop it after the reply to the kernel.
 pub struct Ticket {
     _timing: Timing,
-    _begun: Option<Record>,
+    _started: Option<Record>,
     _in_progress: Option<InProgress>,
 }
 
@@ -70,7 +70,7 @@ impl Admission {
     pub fn new(journal: Arc<Journal>) -> Arc<Admission> {
         Arc::new(Admission {
             journal,
-            begun: Mutex::default(),
+            started: Mutex::default(),
             refuses_resent: AtomicBool::new(false),
             in_progress: AtomicUsize::new(0),
             is_closed: AtomicBool::new(false),
@@ -80,8 +80,8 @@ impl Admission {
     }
 
     pub fn resume(&self, inherited: &mut Inherited, refuses_resent: bool) {
-        let begun = inherited.take(Kind::Begun).map(|(record, [request], _)| (request, record));
-        self.begun.lock().extend(begun);
+        let started = inherited.take(Kind::StartedRequest).map(|(record, [request], _)| (request, record));
+        self.started.lock().extend(started);
         self.refuses_resent.store(refuses_resent, SeqCst);
     }
 
@@ -90,18 +90,20 @@ impl Admission {
         self: &Arc<Self>,
         request: u64,
         is_resent: bool,
-        repeat: Repeat,
+        repeat: ReplayPolicy,
         timing: Timing,
     ) -> Result<Ticket, Ticket> {
-        let in_progress = Some(self.pass_gate()).filter(|_| repeat != Repeat::Unawaited);
-        let ticket = |begun| Ticket { _timing: timing, _begun: begun, _in_progress: in_progress };
-        if is_resent && repeat != Repeat::Always {
-            let begun = self.begun.lock().remove(&request);
-            if begun.is_some() || self.refuses_resent.load(SeqCst) {
-                return Err(ticket(begun));
+        let in_progress = Some(self.pass_gate()).filter(|_| repeat != ReplayPolicy::Unawaited);
+        let ticket = |started| Ticket { _timing: timing, _started: started, _in_progress: in_progress };
+        if is_resent && repeat != ReplayPolicy::Always {
+            let started = self.started.lock().remove(&request);
+            if started.is_some() || self.refuses_resent.load(SeqCst) {
+                return Err(ticket(started));
             }
         }
-        Ok(ticket((repeat == Repeat::Never).then(|| self.journal.add(Kind::Begun, &[request], &[]))))
+        Ok(ticket(
+            (repeat == ReplayPolicy::Never).then(|| self.journal.add(Kind::StartedRequest, &[request], &[])),
+        ))
     }
 
     fn pass_gate(self: &Arc<Self>) -> InProgress {
@@ -127,7 +129,7 @@ impl Admission {
             if began.elapsed() > within {
                 return None;
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Some(closed)
     }
@@ -138,7 +140,12 @@ mod tests {
     use super::*;
     use crate::fuse::metrics::Op;
 
-    fn admit(admission: &Arc<Admission>, id: u64, is_resent: bool, repeat: Repeat) -> Result<Ticket, Ticket> {
+    fn admit(
+        admission: &Arc<Admission>,
+        id: u64,
+        is_resent: bool,
+        repeat: ReplayPolicy,
+    ) -> Result<Ticket, Ticket> {
         admission.admit(id, is_resent, repeat, Timing::begin(&None, Op::Mkdir))
     }
 
@@ -152,33 +159,38 @@ mod tests {
     #[test]
     fn a_begun_change_is_refused_by_each_later_worker_until_it_is_answered() {
         let first = Admission::new(Journal::empty());
-        let _begun = [admit(&first, 2, false, Repeat::Never), admit(&first, 4, false, Repeat::Safe)];
+        let _started =
+            [admit(&first, 2, false, ReplayPolicy::Never), admit(&first, 4, false, ReplayPolicy::Safe)];
         let second = next(&first, false);
-        let _unanswered = admit(&second, 2, true, Repeat::Never).err().expect("it was begun");
+        let _unanswered = admit(&second, 2, true, ReplayPolicy::Never).err().expect("it was begun");
         assert!(
-            admit(&second, 4, true, Repeat::Safe).is_ok() && admit(&second, 6, true, Repeat::Never).is_ok()
+            admit(&second, 4, true, ReplayPolicy::Safe).is_ok()
+                && admit(&second, 6, true, ReplayPolicy::Never).is_ok()
         );
-        assert!(admit(&next(&second, false), 2, true, Repeat::Never).is_err());
+        assert!(admit(&next(&second, false), 2, true, ReplayPolicy::Never).is_err());
 
         let wary = next(&second, true);
-        assert!(admit(&wary, 4, true, Repeat::Safe).is_err());
+        assert!(admit(&wary, 4, true, ReplayPolicy::Safe).is_err());
         assert!(
-            admit(&wary, 8, true, Repeat::Always).is_ok() && admit(&wary, 10, false, Repeat::Safe).is_ok()
+            admit(&wary, 8, true, ReplayPolicy::Always).is_ok()
+                && admit(&wary, 10, false, ReplayPolicy::Safe).is_ok()
         );
     }
 
     #[tokio::test]
     async fn the_gate_closes_only_when_awaited_requests_are_answered() {
         let admission = Admission::new(Journal::empty());
-        let (_waits, read) =
-            (admit(&admission, 2, false, Repeat::Unawaited), admit(&admission, 4, false, Repeat::Safe));
+        let (_waits, read) = (
+            admit(&admission, 2, false, ReplayPolicy::Unawaited),
+            admit(&admission, 4, false, ReplayPolicy::Safe),
+        );
         assert!(admission.close(Duration::ZERO).await.is_none());
-        assert!(admit(&admission, 6, false, Repeat::Safe).is_ok(), "it is open again");
+        assert!(admit(&admission, 6, false, ReplayPolicy::Safe).is_ok(), "it is open again");
         drop(read);
         let closed = admission.close(Duration::ZERO).await.unwrap();
         std::thread::scope(|scope| {
             let stopped = scope.spawn(|| {
-                (admit(&admission, 8, false, Repeat::Safe).is_ok(), admission.is_closed.load(SeqCst))
+                (admit(&admission, 8, false, ReplayPolicy::Safe).is_ok(), admission.is_closed.load(SeqCst))
             });
             drop(closed);
             assert_eq!(stopped.join().unwrap(), (true, false));

@@ -88,6 +88,6 @@ impl Call<'_> {
         let request = EntryRequest::new(place.clone(), self.caller);
         let owner = Owner { uid: owner.uid, gid: owner.gid };
         let made = self.run(async move |mount| mount.make(&place, new, mode, owner).await);
-        self.answer(reply, made, move |reply, view, attr| view.reply_made(reply, &request, attr));
+        self.answer(reply, made, move |reply, view, attr| view.reply_new_inode(reply, &request, attr));
     }
 }

@@ -20,7 +20,7 @@ use tokio::runtime::{Builder, Handle, Runtime};
 const READERS_MAX: usize = 16;
 /// Larger reads, in bytes, are never answered on the thread that took the request: to copy the data takes
 /// longer than to wake another thread, even if it is in memory.
-const QUICK_BYTES_MAX: u32 = 128 * 1024;
+const INLINE_BYTES_MAX: u32 = 128 * 1024;
 
 thread_local! {
     /// The read buffer of each thread. It is kept, since new pages cost more than the copy itself.
@@ -28,7 +28,7 @@ thread_local! {
 }
 
 /// The reply to a read. Its ticket must be dropped after the reply is sent.
-type OpenRead = (ReplyData, Ticket);
+type PendingReply = (ReplyData, Ticket);
 
 #[derive(Clone, Copy)]
 pub struct ReadRequest {
@@ -39,7 +39,7 @@ pub struct ReadRequest {
     pub caller: CallingProcess,
 }
 
-pub struct Reads {
+pub struct ReadDispatcher {
     mount: Arc<Mount>,
     runtime: Handle,
     /// Threads that may wait for a disk. They have a runtime of their own, since other blocking tasks of a
@@ -48,17 +48,17 @@ pub struct Reads {
     readers: Option<Runtime>,
 }
 
-impl Reads {
+impl ReadDispatcher {
     /// Must be called within a tokio runtime, which then runs the reads from servers.
-    pub fn new(mount: Arc<Mount>) -> io::Result<Arc<Reads>> {
+    pub fn new(mount: Arc<Mount>) -> io::Result<Arc<ReadDispatcher>> {
         let readers =
             Builder::new_current_thread().max_blocking_threads(READERS_MAX).thread_name("reader").build()?;
-        Ok(Arc::new(Reads { mount, runtime: Handle::current(), readers: Some(readers) }))
+        Ok(Arc::new(ReadDispatcher { mount, runtime: Handle::current(), readers: Some(readers) }))
     }
 
     /// Answers a read, on this thread if that needs neither a disk nor a server.
-    pub fn answer(self: &Arc<Reads>, wanted: ReadRequest, reply: OpenRead) {
-        let quick = match wanted.size > QUICK_BYTES_MAX {
+    pub fn answer(self: &Arc<ReadDispatcher>, wanted: ReadRequest, reply: PendingReply) {
+        let quick = match wanted.size > INLINE_BYTES_MAX {
             true => Err((reply, LocalRead::Not)),
             false => self.read_local(wanted, Uncached::Leave, reply),
         };
@@ -75,8 +75,8 @@ impl Reads {
         &self,
         wanted: ReadRequest,
         uncached: Uncached,
-        reply: OpenRead,
-    ) -> Result<(), (OpenRead, LocalRead)> {
+        reply: PendingReply,
+    ) -> Result<(), (PendingReply, LocalRead)> {
         BUFFER.with_borrow_mut(|buffer| {
             buffer.resize(buffer.len().max(wanted.size as usize), 0);
             let out = &mut buffer[..wanted.size as usize];
@@ -91,9 +91,9 @@ impl Reads {
     }
 
     /// Answers on a thread that may wait for the disk.
-    fn read_local_blocking(self: Arc<Reads>, wanted: ReadRequest, reply: OpenRead) {
+    fn read_local_blocking(self: Arc<ReadDispatcher>, wanted: ReadRequest, reply: PendingReply) {
         let reads = self.clone();
-        self.readers.as_ref().expect("dropped only with `Reads`").spawn_blocking(move || {
+        self.readers.as_ref().expect("dropped only with `ReadDispatcher`").spawn_blocking(move || {
             if let Err((reply, _)) = reads.read_local(wanted, Uncached::Wait, reply) {
                 let runtime = reads.runtime.clone();
                 begin(&runtime, reads.read_remote(wanted, reply));
@@ -103,7 +103,7 @@ impl Reads {
 
     /// Asks a server where the data is on a local disk, and reads it there if possible. Otherwise servers
     /// send the data.
-    async fn locate_and_read(self: Arc<Reads>, wanted: ReadRequest, reply: OpenRead) {
+    async fn locate_and_read(self: Arc<ReadDispatcher>, wanted: ReadRequest, reply: PendingReply) {
         // For small reads the client library asks for the location itself, after the first one.
         let is_large = wanted.size as usize >= LARGE_BYTES;
         if is_large {
@@ -119,7 +119,7 @@ impl Reads {
     }
 
     /// Answers with data that servers send.
-    async fn read_remote(self: Arc<Reads>, wanted: ReadRequest, reply: OpenRead) {
+    async fn read_remote(self: Arc<ReadDispatcher>, wanted: ReadRequest, reply: PendingReply) {
         let ReadRequest { id, offset, size, caller } = wanted;
         let mount = self.mount.clone();
         match caller.finish(async move { mount.read(id, offset, size).await }, drop).await {
@@ -134,7 +134,7 @@ impl Reads {
     }
 }
 
-impl Drop for Reads {
+impl Drop for ReadDispatcher {
     fn drop(&mut self) {
         // No program waits for these reads any more.
         if let Some(readers) = self.readers.take() {

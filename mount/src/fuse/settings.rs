@@ -9,12 +9,12 @@ pub struct Settings {
     /// Whether the kernel manages locks, since they hold only among programs of this machine.
     local_locks: bool,
     /// Whether the kernel invalidates cached pages when a write bypasses them (`FOPEN_DIRECT_IO`): since Linux 6.6.
-    drops_direct: bool,
+    direct_io_invalidates: bool,
 }
 
 impl Settings {
     pub fn new(options: &Options) -> Settings {
-        Settings { cache: options.cache, local_locks: options.local_locks, drops_direct: false }
+        Settings { cache: options.cache, local_locks: options.local_locks, direct_io_invalidates: false }
     }
 
     /// Requests features from the kernel, and records which it has.
@@ -36,7 +36,7 @@ impl Settings {
             // Older kernels lack some of these features.
             let _ = config.add_capabilities(flag);
         }
-        self.drops_direct = config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP).is_ok();
+        self.direct_io_invalidates = config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP).is_ok();
         if !self.local_locks {
             // If the mount does not request these, the kernel manages locks on this machine by itself.
             let _ = config.add_capabilities(InitFlags::FUSE_POSIX_LOCKS | InitFlags::FUSE_FLOCK_LOCKS);
@@ -68,7 +68,7 @@ impl Settings {
     /// - Writes with `O_DIRECT`. Without this flag, the kernel truncates the file when a synchronous write behind
     ///   the end fails: to the length that it knows, which removes what others have appended.
     pub fn page_flags(&self, flags: i32, is_new: bool) -> FopenFlags {
-        let (mode, drops) = (flags & libc::O_ACCMODE, self.drops_direct);
+        let (mode, drops) = (flags & libc::O_ACCMODE, self.direct_io_invalidates);
         let is_direct = flags & libc::O_APPEND != 0
             || drops && (is_new && mode == libc::O_WRONLY || flags & libc::O_DIRECT != 0);
         match self.cache == Cache::Strict || mode != libc::O_RDONLY && is_direct {

@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use tokio::task::JoinHandle;
 
 /// How many bytes are requested while a file is opened.
-pub const EARLY_BYTES: u32 = 64 * 1024;
+pub const PREFETCH_BYTES: u32 = 64 * 1024;
 /// Maximum number of prefetched reads; the oldest is evicted. Each holds a buffer of up to 256 KiB, so they
 /// take 16 MiB at most.
 const READS_MAX: usize = 64;
@@ -19,7 +19,7 @@ pub enum FirstRead {
     /// The read was sent to a store during `open`.
     Sent(EarlyRead),
     /// The whole file was requested before it was opened.
-    Ahead(JoinHandle<Option<Bytes>>),
+    Prefetched(JoinHandle<Option<Bytes>>),
     /// This mount knows the whole contents.
     Known(Bytes),
 }
@@ -29,7 +29,7 @@ impl FirstRead {
     pub async fn bytes(self, len: u32) -> Option<Vec<Bytes>> {
         let whole = match self {
             FirstRead::Sent(read) => return read.bytes(len).await,
-            FirstRead::Ahead(read) => read.await.ok()??,
+            FirstRead::Prefetched(read) => read.await.ok()??,
             FirstRead::Known(bytes) => bytes,
         };
         Some(vec![whole.slice(..whole.len().min(len as usize))])

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 /// Flags in the journal record of a loss.
 const MAY_BE_CACHED: u64 = 1;
-const IS_TOLD_BY_MOUNT: u64 = 2;
+const IS_REPORTED_FOR_MOUNT: u64 = 2;
 
 pub struct Losses {
     journal: Arc<Journal>,
@@ -53,12 +53,12 @@ impl Loss {
 
 /// An error for `fsync` to return. Drop it after the reply: if the worker dies earlier, the next worker must
 /// return the same error.
-pub struct Telling {
+pub struct ErrorReport {
     errno: Errno,
     _records: [Option<Record>; 2],
 }
 
-impl Telling {
+impl ErrorReport {
     pub fn errno(&self) -> Errno {
         self.errno
     }
@@ -76,7 +76,7 @@ impl Losses {
             let server = Server::from_words([pid, started]);
             state.files.insert(FileId(file), Loss { record, errno: Errno(errno as i32), flags, server });
         }
-        for (record, [handle, errno], _) in inherited.take(Kind::Untold) {
+        for (record, [handle, errno], _) in inherited.take(Kind::UnreportedError) {
             state.handles.insert(handle, (Errno(errno as i32), record));
         }
     }
@@ -109,8 +109,8 @@ impl Losses {
     }
 
     /// Records that the process `pid` has received the file's write error from its own `close`.
-    pub fn on_heard_by(&self, file: FileId, pid: u32) {
-        let is_its = |loss: &&mut Loss| loss.server.is_some_and(|server| server.is(pid));
+    pub fn on_reported_to(&self, file: FileId, pid: u32) {
+        let is_its = |loss: &&mut Loss| loss.server.is_some_and(|server| server.has_pid(pid));
         self.state
             .lock()
             .files
@@ -132,7 +132,7 @@ impl Losses {
     pub(super) fn on_opened(&self, file: FileId, handle: u64) {
         let mut state = self.state.lock();
         if let Some(errno) = state.files.get(&file).map(|loss| loss.errno) {
-            let record = self.journal.add(Kind::Untold, &[handle, errno.0 as u64], &[]);
+            let record = self.journal.add(Kind::UnreportedError, &[handle, errno.0 as u64], &[]);
             state.handles.insert(handle, (errno, record));
         }
     }
@@ -153,19 +153,21 @@ impl Losses {
 
     /// Takes the error that `fsync` must return for a handle. `failure` is the error of a handle that fails
     /// in any case.
-    pub fn tell(&self, file: FileId, handle: u64, failure: Option<Errno>) -> Option<Telling> {
+    pub fn take_error(&self, file: FileId, handle: u64, failure: Option<Errno>) -> Option<ErrorReport> {
         let mut state = self.state.lock();
-        let (untold, record) = state.handles.remove(&handle).unzip();
-        let errno = failure.or(untold)?;
-        Some(Telling { errno, _records: [record, state.files.remove(&file).map(|loss| loss.record)] })
+        let (unreported, record) = state.handles.remove(&handle).unzip();
+        let errno = failure.or(unreported)?;
+        Some(ErrorReport { errno, _records: [record, state.files.remove(&file).map(|loss| loss.record)] })
     }
 
     /// The error for a sync of the whole mount. Each loss is returned once, and stays pending for the file's
     /// own `fsync`.
-    pub fn tell_for_mount(&self) -> Option<Errno> {
+    pub fn report_for_mount(&self) -> Option<Errno> {
         let mut errno = None;
-        for loss in self.state.lock().files.values_mut().filter(|loss| loss.flags & IS_TOLD_BY_MOUNT == 0) {
-            loss.add_flags(IS_TOLD_BY_MOUNT);
+        for loss in
+            self.state.lock().files.values_mut().filter(|loss| loss.flags & IS_REPORTED_FOR_MOUNT == 0)
+        {
+            loss.add_flags(IS_REPORTED_FOR_MOUNT);
             errno = Some(loss.errno);
         }
         errno
@@ -189,14 +191,20 @@ mod tests {
         first.add(file, Errno::EDQUOT);
         let second = after_crash(&first);
         (1..=2).for_each(|handle| second.on_opened(file, handle));
-        assert_eq!([second.tell_for_mount(), second.tell_for_mount()], [Some(Errno::EDQUOT), None]);
-        let unanswered = second.tell(file, 1, None).unwrap();
-        assert!(second.tell(file, 1, None).is_none(), "a handle returns it once");
+        assert_eq!([second.report_for_mount(), second.report_for_mount()], [Some(Errno::EDQUOT), None]);
+        let unanswered = second.take_error(file, 1, None).unwrap();
+        assert!(second.take_error(file, 1, None).is_none(), "a handle returns it once");
 
         let third = after_crash(&second);
-        assert_eq!(third.tell(file, 1, None).map(|told| told.errno()), Some(unanswered.errno()));
+        assert_eq!(
+            third.take_error(file, 1, None).map(|reported| reported.errno()),
+            Some(unanswered.errno())
+        );
         let fourth = after_crash(&third);
         fourth.on_opened(file, 3);
-        assert_eq!([1, 2, 3].map(|handle| fourth.tell(file, handle, None).is_some()), [false, true, false]);
+        assert_eq!(
+            [1, 2, 3].map(|handle| fourth.take_error(file, handle, None).is_some()),
+            [false, true, false]
+        );
     }
 }

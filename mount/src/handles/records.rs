@@ -1,6 +1,6 @@
 //! Saves the open handles in the journal, and restores them.
 
-use super::{Handles, Lost, Open};
+use super::{Handles, LossKind, OpenInode};
 use crate::journal::{Inherited, Kind, Record};
 use client::{Error, KnownErrors, OpenFile};
 use common::{Code, FileId};
@@ -10,11 +10,11 @@ use std::collections::HashMap;
 /// The journal encodes no error as 0, a refusal as its code plus 1, and any other error as this value.
 const OTHER_ERROR: u64 = u64::MAX;
 
-fn word_of(error: Error) -> u64 {
+fn encode_error(error: Error) -> u64 {
     error.code().map_or(OTHER_ERROR, |code| code as u64 + 1)
 }
 
-fn error_of(word: u64) -> Option<Error> {
+fn decode_error(word: u64) -> Option<Error> {
     let code = u16::try_from(word.checked_sub(1)?).ok().and_then(Code::from_number);
     Some(code.map_or(Error::Unexpected("write before a restart"), Error::from))
 }
@@ -25,7 +25,7 @@ impl Handles {
     pub fn record_errors(&self) {
         for open in self.table().values() {
             for handle in open.handles.values() {
-                handle.record.set(4, open.file.untold_error(handle.known_errors).map_or(0, word_of));
+                handle.record.set(4, open.file.untold_error(handle.known_errors).map_or(0, encode_error));
             }
         }
     }
@@ -38,20 +38,23 @@ impl Handles {
     ) -> Vec<(FileId, FileHandle)> {
         self.losses.resume(inherited);
         let records: Vec<(Record, [u64; 5], _)> = inherited.take(Kind::Handle).collect();
-        let errors: HashMap<u64, Error> =
-            records.iter().filter_map(|(_, [file, .., error], _)| Some((*file, error_of(*error)?))).collect();
-        let mut told: HashMap<u64, KnownErrors> = HashMap::new();
+        let errors: HashMap<u64, Error> = records
+            .iter()
+            .filter_map(|(_, [file, .., error], _)| Some((*file, decode_error(*error)?)))
+            .collect();
+        let mut reported: HashMap<u64, KnownErrors> = HashMap::new();
         let resume = |(record, [id, number, lost, chunk_bytes, error], _): (Record, [u64; 5], _)| {
             let (file, handle, mut table) = (FileId(id), FileHandle(number), self.table());
             let fresh = || {
                 let opened = open(file, chunk_bytes);
-                told.extend(errors.get(&id).map(|error| (id, opened.inherit_error(error.clone()))));
-                Open::new(&self.journal, opened, false)
+                reported.extend(errors.get(&id).map(|error| (id, opened.inherit_error(error.clone()))));
+                OpenInode::new(&self.journal, opened, false)
             };
             let added = table.entry(file).or_insert_with(fresh).add(handle, record);
-            added.known_errors = told.get(&id).copied().filter(|_| error == 0).unwrap_or_default();
-            if let Some(what) =
-                [Lost::Lock, Lost::Data, Lost::Beside].into_iter().find(|what| *what as u64 == lost)
+            added.known_errors = reported.get(&id).copied().filter(|_| error == 0).unwrap_or_default();
+            if let Some(what) = [LossKind::Lock, LossKind::Data, LossKind::OpenedAfterLoss]
+                .into_iter()
+                .find(|what| *what as u64 == lost)
             {
                 added.lose(what, &self.lost);
             }

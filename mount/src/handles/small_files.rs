@@ -3,7 +3,7 @@
 //! Only sealed files are read. Their data is valid as long as their times and length are, which is also the rule for the
 //! kernel's pages. These are taken before the read, so a write in between makes the data useless, not wrong.
 
-use crate::handles::early_reads::{EARLY_BYTES, FirstRead, Version, version};
+use crate::handles::early_reads::{FirstRead, PREFETCH_BYTES, Version, version};
 use bytes::Bytes;
 use client::{Attr, CachedStat, Client, FileKind, ReadAhead};
 use common::wire::client_master::OVERWRITING;
@@ -31,7 +31,7 @@ pub struct SmallFiles {
 /// Whether a file is small, and its data changes only together with its attributes.
 pub fn is_small_and_sealed(attr: &Attr) -> bool {
     let is_steady = attr.kind == FileKind::File && attr.open.is_none() && attr.device & OVERWRITING == 0;
-    is_steady && attr.count == 1 && (1..=EARLY_BYTES.into()).contains(&attr.length)
+    is_steady && attr.count == 1 && (1..=PREFETCH_BYTES.into()).contains(&attr.length)
 }
 
 impl SmallFiles {
@@ -53,7 +53,7 @@ impl SmallFiles {
         };
         let mut predictor = self.predictor.lock();
         predictor.on_open((directory, attr.file), found.is_some(), || client.known_inodes(directory), read);
-        found.map(|read| FirstRead::Ahead(read.data))
+        found.map(|read| FirstRead::Prefetched(read.data))
     }
 
     fn read(&self, client: &Client, known: CachedStat) -> bool {

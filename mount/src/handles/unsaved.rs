@@ -7,7 +7,7 @@ use common::FileId;
 use parking_lot::Mutex;
 use std::sync::Arc;
 
-pub struct UnsavedMark {
+pub struct DirtyMark {
     journal: Arc<Journal>,
     file: FileId,
     state: Mutex<State>,
@@ -22,9 +22,9 @@ struct State {
 }
 
 /// Counts a change of a file as in progress until it is dropped.
-pub struct Changing(Arc<UnsavedMark>);
+pub struct DirtyGuard(Arc<DirtyMark>);
 
-impl Drop for Changing {
+impl Drop for DirtyGuard {
     fn drop(&mut self) {
         self.0.state.lock().changes -= 1;
     }
@@ -45,9 +45,9 @@ impl State {
     }
 }
 
-impl UnsavedMark {
-    pub(super) fn new(journal: Arc<Journal>, file: FileId) -> Arc<UnsavedMark> {
-        Arc::new(UnsavedMark { journal, file, state: Mutex::default() })
+impl DirtyMark {
+    pub(super) fn new(journal: Arc<Journal>, file: FileId) -> Arc<DirtyMark> {
+        Arc::new(DirtyMark { journal, file, state: Mutex::default() })
     }
 
     pub fn get(&self) -> Unsaved {
@@ -63,20 +63,20 @@ impl UnsavedMark {
     }
 
     /// Starts a change, and raises the dirty mark to at least `unsaved`.
-    pub fn begin(self: &Arc<Self>, unsaved: Unsaved) -> Changing {
+    pub fn begin(self: &Arc<Self>, unsaved: Unsaved) -> DirtyGuard {
         let mut state = self.state.lock();
         state.changes += 1;
         let highest = state.get().max(unsaved);
         self.set(&mut state, highest);
-        Changing(self.clone())
+        DirtyGuard(self.clone())
     }
 
     /// Lowers the dirty mark to the level that the callback returns. Returns `false` if a change is in
     /// progress.
-    pub fn settle(&self, look: impl FnOnce() -> Unsaved) -> bool {
+    pub fn lower_mark(&self, current: impl FnOnce() -> Unsaved) -> bool {
         let mut state = self.state.lock();
         if state.changes == 0 && state.mark.is_some() {
-            let lowest = state.get().min(look());
+            let lowest = state.get().min(current());
             self.set(&mut state, lowest);
         }
         state.changes == 0
@@ -93,15 +93,15 @@ mod tests {
         let found = || {
             inherit(&mut journal.after_crash().1).map(|(file, what, _)| (file.0, what)).collect::<Vec<_>>()
         };
-        let mark = UnsavedMark::new(journal.clone(), FileId(7));
+        let mark = DirtyMark::new(journal.clone(), FileId(7));
         let (write, append) = (mark.begin(Unsaved::Data), mark.begin(Unsaved::Time));
         drop(write);
-        assert!(!mark.settle(|| Unsaved::Nothing));
+        assert!(!mark.lower_mark(|| Unsaved::Nothing));
         assert_eq!(found(), [(7, Unsaved::Data)]);
         drop(append);
-        assert!(mark.settle(|| Unsaved::Time) && mark.settle(|| Unsaved::Data));
+        assert!(mark.lower_mark(|| Unsaved::Time) && mark.lower_mark(|| Unsaved::Data));
         assert_eq!(found(), [(7, Unsaved::Time)], "a file that is only busy has no new changes");
-        mark.settle(|| Unsaved::Nothing);
+        mark.lower_mark(|| Unsaved::Nothing);
         assert_eq!(found(), []);
     }
 }

@@ -1,8 +1,8 @@
 //! The standalone keeper of `cairn mount`, which never hands its mount to another keeper.
 
-use super::custody::{Connection, Custody, Wish};
+use super::custody::{Connection, KeeperCommand, MountLock};
 use super::sentinel::Sentinel;
-use super::{Event, Keeper, Plan, control};
+use super::{Event, Keeper, KeeperConfig, control};
 use crate::kernel::unmounter::Unmounter;
 use std::fs::File;
 use std::io;
@@ -21,7 +21,7 @@ impl Mounted {
     /// # Errors
     /// Another file system hides this one, or the kernel refuses.
     pub fn unmount(&self) -> io::Result<()> {
-        let _ = self.events.send(Event::SendFiles);
+        let _ = self.events.send(Event::FlushEagerly);
         self.unmounter.unmount()
     }
 
@@ -36,23 +36,23 @@ impl Mounted {
 ///
 /// # Errors
 /// The first worker cannot mount, the last one cannot save everything, or none can serve any more.
-pub fn keep(plan: Plan, mounted: impl FnOnce(Mounted)) -> io::Result<()> {
+pub fn keep(config: KeeperConfig, mounted: impl FnOnce(Mounted)) -> io::Result<()> {
     let (events, received) = channel();
-    let point = plan.point.clone();
+    let point = config.point.clone();
     let mut alone =
-        Alone { point, events: events.clone(), mounted: None, sentinel: None, tell: Some(mounted) };
-    Keeper::keep(plan, File::open("/proc/self/exe")?, None, &mut alone, events, received).map(drop)
+        Standalone { point, events: events.clone(), mounted: None, sentinel: None, callback: Some(mounted) };
+    Keeper::keep(config, File::open("/proc/self/exe")?, None, &mut alone, events, received).map(drop)
 }
 
-struct Alone<F> {
+struct Standalone<F> {
     point: PathBuf,
     events: Sender<Event>,
     mounted: Option<Mounted>,
     sentinel: Option<Sentinel>,
-    tell: Option<F>,
+    callback: Option<F>,
 }
 
-impl<F: FnOnce(Mounted)> Custody for Alone<F> {
+impl<F: FnOnce(Mounted)> MountLock for Standalone<F> {
     fn acquire(&mut self, _is_ready: bool) -> bool {
         true
     }
@@ -60,7 +60,7 @@ impl<F: FnOnce(Mounted)> Custody for Alone<F> {
     fn on_mounted(&mut self, _connection: Option<Connection>) -> io::Result<()> {
         let (unmounter, events) = (Unmounter::new(&self.point)?, self.events.clone());
         if let Err(error) =
-            control::listen(unmounter.device(), move |asker| drop(events.send(Event::Restart(asker))))
+            control::listen(unmounter.device(), move |client| drop(events.send(Event::Restart(client))))
         {
             tracing::warn!(%error, "cannot listen for `cairn mount --restart`");
         }
@@ -75,12 +75,12 @@ impl<F: FnOnce(Mounted)> Custody for Alone<F> {
     }
 
     fn on_serving(&mut self) {
-        if let Some((tell, mounted)) = self.tell.take().zip(self.mounted.take()) {
-            tell(mounted);
+        if let Some((callback, mounted)) = self.callback.take().zip(self.mounted.take()) {
+            callback(mounted);
         }
     }
 
-    fn wish(&mut self) -> Wish {
-        Wish::Keep
+    fn command(&mut self) -> KeeperCommand {
+        KeeperCommand::Continue
     }
 }

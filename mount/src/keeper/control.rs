@@ -20,11 +20,11 @@ const RESTART: u8 = b'R';
 const DONE: u8 = b'+';
 const FAILED: u8 = b'-';
 /// How long a keeper waits for the request of a command that has connected.
-const ASKED_WITHIN: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after an error of the socket, such as a lack of descriptors.
-const AGAIN: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Timeout for the keeper's reply. Only a keeper that a signal has stopped takes longer.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(90);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(90);
 const ANSWER_BYTES_MAX: u64 = 8192;
 
 /// The credentials of the peer process (`SO_PEERCRED`). The kernel reports pid 0 for a peer outside this PID namespace.
@@ -38,9 +38,9 @@ fn prefix(device: &str) -> String {
 }
 
 /// A command that waits for the result of a restart.
-pub struct Asker(UnixStream);
+pub struct RestartClient(UnixStream);
 
-impl Asker {
+impl RestartClient {
     pub fn answer(mut self, outcome: Result<String, String>) {
         let answer = outcome.map_or_else(
             |why| [&[FAILED], why.as_bytes()].concat(),
@@ -52,26 +52,26 @@ impl Asker {
 }
 
 /// Listens for restart requests to the mount with this device number, until the process exits.
-pub fn listen(device: &str, asked: impl Fn(Asker) + Send + 'static) -> io::Result<()> {
+pub fn listen(device: &str, on_restart: impl Fn(RestartClient) + Send + 'static) -> io::Result<()> {
     let name = format!("{}{:x}", prefix(device), client::boot_time().0);
     let listener = UnixListener::bind_addr(&SocketAddr::from_abstract_name(name)?)?;
-    let asks = |stream: &mut UnixStream| -> io::Result<bool> {
+    let is_restart_request = |stream: &mut UnixStream| -> io::Result<bool> {
         let (user, mut request) = (peer(stream)?.uid(), [0]);
         if user != 0 && user != rustix::process::geteuid().as_raw() {
             return Ok(false);
         }
-        stream.set_read_timeout(Some(ASKED_WITHIN))?;
+        stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
         stream.read_exact(&mut request).map(|()| request == [RESTART])
     };
     let serve = move || {
         for stream in listener.incoming() {
             match stream {
                 Ok(mut stream) => {
-                    if asks(&mut stream).unwrap_or(false) {
-                        asked(Asker(stream));
+                    if is_restart_request(&mut stream).unwrap_or(false) {
+                        on_restart(RestartClient(stream));
                     }
                 }
-                Err(_) => std::thread::sleep(AGAIN),
+                Err(_) => std::thread::sleep(RETRY_DELAY),
             }
         }
     };
@@ -121,16 +121,16 @@ impl KeeperConnection {
     /// # Errors
     /// The keeper's reason why the restart has failed.
     pub fn restart(mut self) -> io::Result<String> {
-        self.0.set_read_timeout(Some(ANSWERED_WITHIN))?;
+        self.0.set_read_timeout(Some(REPLY_TIMEOUT))?;
         let mut answer = vec![];
-        let asked = self
+        let exchanged = self
             .0
             .write_all(&[RESTART])
             .and_then(|()| self.0.take(ANSWER_BYTES_MAX).read_to_end(&mut answer));
-        if asked.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
+        if exchanged.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
             return Err(io::Error::other(format!(
                 "its keeper has not answered for {} s",
-                ANSWERED_WITHIN.as_secs()
+                REPLY_TIMEOUT.as_secs()
             )));
         }
         let (code, text) = answer.split_first().ok_or_else(|| io::Error::other("the mount has ended"))?;

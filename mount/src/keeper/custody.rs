@@ -44,25 +44,25 @@ impl Connection {
 
 /// What a keeper shall do with its mount.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wish {
-    Keep,
+pub enum KeeperCommand {
+    Continue,
     /// Save everything, and leave the mount to another keeper.
-    Leave,
+    HandOver,
     /// Save everything, and end the mount.
     Stop,
 }
 
 /// Why a keeper has returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Departure {
+pub enum ExitReason {
     /// The mount has ended.
     Ended,
     /// The mount goes on, and none of this keeper's workers serves it.
-    Left,
+    HandedOver,
 }
 
 /// Mutual exclusion among the keepers of one mount, and callbacks to a keeper's caller.
-pub trait Custody {
+pub trait MountLock {
     /// Tries to become the only keeper of an existing mount. With `is_ready`, a worker is waiting, so the present keeper should
     /// leave. This is called until it returns true. No other keeper may acquire the mount before this one has returned.
     fn acquire(&mut self, is_ready: bool) -> bool;
@@ -75,5 +75,5 @@ pub trait Custody {
     fn on_serving(&mut self);
 
     /// The keeper polls this several times a second.
-    fn wish(&mut self) -> Wish;
+    fn command(&mut self) -> KeeperCommand;
 }

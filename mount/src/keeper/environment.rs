@@ -5,7 +5,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Component, Path, PathBuf};
 
 /// The variables whose paths the loader, the C library or the worker use, besides all that begin with `LD_`.
-const WITH_PATHS: [&str; 5] = ["GCONV_PATH", "HOSTALIASES", "LOCPATH", "TMPDIR", "TZDIR"];
+const PATH_VARIABLES: [&str; 5] = ["GCONV_PATH", "HOSTALIASES", "LOCPATH", "TMPDIR", "TZDIR"];
 /// Linux's limit on symbolic links in the resolution of one path.
 const LINKS_MAX: usize = 40;
 
@@ -16,7 +16,7 @@ pub type Changes = Vec<(OsString, Option<OsString>)>;
 pub fn without_mount(point: &Path) -> Changes {
     let mut changes = Changes::new();
     for (name, value) in std::env::vars_os() {
-        if !name.as_bytes().starts_with(b"LD_") && !WITH_PATHS.iter().any(|known| name == *known) {
+        if !name.as_bytes().starts_with(b"LD_") && !PATH_VARIABLES.iter().any(|known| name == *known) {
             continue;
         }
         let separators: &[u8] = if name == "LD_PRELOAD" { b": " } else { b":;" };

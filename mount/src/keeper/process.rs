@@ -18,24 +18,24 @@ use std::time::{Duration, Instant};
 const STUCK_AFTER: Duration = Duration::from_millis(100);
 
 /// How a worker has ended.
-pub struct End {
+pub struct WorkerExit {
     /// `None` if the worker is stuck: a thread waits for a page whose read only the next worker can answer.
     pub status: Option<ExitStatus>,
     /// The error that the worker reported, or else a description of its exit status.
     pub why: String,
     /// Whether the worker reported an error before it began to serve.
-    has_declined: bool,
+    failed_before_serving: bool,
 }
 
-impl End {
-    pub fn has_declined(&self) -> bool {
-        self.has_declined
+impl WorkerExit {
+    pub fn failed_before_serving(&self) -> bool {
+        self.failed_before_serving
     }
 
     /// Whether the worker has failed on its own, possibly because of a request. `SIGKILL` does not count.
     pub fn is_crash(&self) -> bool {
         let is_failure = |status: ExitStatus| !status.success() && status.signal() != Some(libc::SIGKILL);
-        !self.has_declined && self.status.is_some_and(is_failure)
+        !self.failed_before_serving && self.status.is_some_and(is_failure)
     }
 }
 
@@ -47,7 +47,7 @@ pub struct WorkerProcess {
     error: Option<String>,
     has_served: bool,
     /// Whether the worker has closed the link, and all its messages were received.
-    is_silent: bool,
+    is_link_closed: bool,
     /// Whether the worker was asked to hand the mount over, and has not refused.
     is_handing_over: bool,
     /// When the worker was first seen dead.
@@ -61,7 +61,7 @@ impl WorkerProcess {
         binary: &Path,
         arguments: &[OsString],
         environment: &Changes,
-        heard: impl Fn(u32, Option<Message>) + Send + 'static,
+        on_message: impl Fn(u32, Option<Message>) + Send + 'static,
     ) -> io::Result<WorkerProcess> {
         let (link, input) = Link::pair()?;
         let mut command = Command::new(binary);
@@ -79,13 +79,13 @@ impl WorkerProcess {
             link: link.clone(),
             error: None,
             has_served: false,
-            is_silent: false,
+            is_link_closed: false,
             is_handing_over: false,
             dead_since: None,
         };
         let listen = move || {
-            std::iter::from_fn(|| link.receive()).for_each(|message| heard(pid, Some(message)));
-            heard(pid, None);
+            std::iter::from_fn(|| link.receive()).for_each(|message| on_message(pid, Some(message)));
+            on_message(pid, None);
         };
         std::thread::Builder::new().name("worker".into()).spawn(listen).inspect_err(|_| worker.kill())?;
         Ok(worker)
@@ -96,7 +96,7 @@ impl WorkerProcess {
     }
 
     /// Sends a message. Errors are ignored, since `poll_exit` detects a dead worker.
-    pub fn tell(&self, code: u8, files: &[BorrowedFd]) {
+    pub fn send(&self, code: u8, files: &[BorrowedFd]) {
         let _ = self.link.send(code, "", files);
     }
 
@@ -106,14 +106,14 @@ impl WorkerProcess {
 
     /// Kills the worker, and reaps it on another thread: it may be unable to exit until the next worker
     /// serves.
-    pub fn dismiss(mut self) {
+    pub fn kill_and_reap(mut self) {
         self.kill();
         let _ = std::thread::Builder::new().name("reaper".into()).spawn(move || self.child.wait());
     }
 
-    pub fn ask_to_hand_over(&mut self) {
+    pub fn request_hand_over(&mut self) {
         if !std::mem::replace(&mut self.is_handing_over, true) {
-            self.tell(link::HAND_OVER, &[]);
+            self.send(link::HAND_OVER, &[]);
         }
     }
 
@@ -146,28 +146,32 @@ impl WorkerProcess {
         self.error = Some(error);
     }
 
-    pub fn on_silence(&mut self) {
-        self.is_silent = true;
+    pub fn on_link_closed(&mut self) {
+        self.is_link_closed = true;
     }
 
     /// Whether `poll_exit` will soon have a result.
     pub fn is_ending(&self) -> bool {
-        self.is_silent || self.dead_since.is_some()
+        self.is_link_closed || self.dead_since.is_some()
     }
 
     /// Returns how the worker has exited, once it can neither take a request nor change the journal.
-    pub fn end(&mut self) -> Option<End> {
+    pub fn poll_exit(&mut self) -> Option<WorkerExit> {
         let status = self.child.try_wait().ok().flatten();
         let is_dead = status.is_some() || self.proc.as_deref().is_some_and(is_stuck);
         self.dead_since = is_dead.then(|| self.dead_since.unwrap_or_else(Instant::now));
-        let is_over = status.is_some() && self.is_silent || self.dead_since?.elapsed() >= STUCK_AFTER;
+        let is_over = status.is_some() && self.is_link_closed || self.dead_since?.elapsed() >= STUCK_AFTER;
         let how = || {
             status.map_or("the process was killed".into(), |status| {
                 format!("the process has ended with {status}")
             })
         };
-        let has_declined = self.error.is_some() && !self.has_served;
-        is_over.then(|| End { status, why: self.error.clone().unwrap_or_else(how), has_declined })
+        let failed_before_serving = self.error.is_some() && !self.has_served;
+        is_over.then(|| WorkerExit {
+            status,
+            why: self.error.clone().unwrap_or_else(how),
+            failed_before_serving,
+        })
     }
 }
 

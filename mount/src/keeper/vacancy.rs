@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 /// Retry delay after a worker has failed to take over. The cause, such as a full disk of the masters, needs
 /// time to clear.
-const START_AGAIN_AFTER: Duration = Duration::from_secs(1);
+const RESTART_DELAY: Duration = Duration::from_secs(1);
 
 pub struct Vacancy {
     since: Instant,
@@ -15,13 +15,13 @@ pub struct Vacancy {
 }
 
 /// What the keeper has to do about a vacancy.
-pub enum Due {
+pub enum VacancyAction {
     Nothing,
     /// Fail the waiting requests, as a worker does whose masters are unreachable. A planned restart must not
     /// end the mount.
     RefuseCalls,
     /// End the mount, for this reason.
-    End(String),
+    EndMount(String),
 }
 
 impl Vacancy {
@@ -36,19 +36,21 @@ impl Vacancy {
     }
 
     pub fn may_start_worker(&self) -> bool {
-        self.failure.as_ref().is_none_or(|(at, _)| at.elapsed() >= START_AGAIN_AFTER)
+        self.failure.as_ref().is_none_or(|(at, _)| at.elapsed() >= RESTART_DELAY)
     }
 
     /// The action that is due now. `wait` is how long programs may wait for a worker.
-    pub fn due(&mut self, wait: Duration) -> Due {
+    pub fn next_action(&mut self, wait: Duration) -> VacancyAction {
         if self.since.elapsed() <= wait {
-            return Due::Nothing;
+            return VacancyAction::Nothing;
         }
         if self.is_planned {
             self.since = Instant::now();
-            return Due::RefuseCalls;
+            return VacancyAction::RefuseCalls;
         }
         let cause = self.failure.as_ref().map(|(_, why)| format!(": {why}")).unwrap_or_default();
-        Due::End(format!("its worker has ended, and no other has reached the masters in time{cause}"))
+        VacancyAction::EndMount(format!(
+            "its worker has ended, and no other has reached the masters in time{cause}"
+        ))
     }
 }

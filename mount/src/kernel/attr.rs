@@ -33,13 +33,13 @@ impl KernelAttr {
         KernelAttr { attr, read_ns: 0, is_exact: false, age: Age::Unknown }
     }
 
-    pub fn aged(self, age: Age) -> KernelAttr {
+    pub fn with_age(self, age: Age) -> KernelAttr {
         KernelAttr { age, ..self }
     }
 
     /// Chooses what keeps these attributes valid in the kernel's cache. Cache leases do not cover a delegated
     /// directory; the delegation does, if it was held since before the request.
-    pub fn read_under(self, was_delegated: bool) -> KernelAttr {
+    pub fn with_delegation(self, was_delegated: bool) -> KernelAttr {
         match self.read_ns {
             _ if was_delegated => KernelAttr { read_ns: 0, ..self },
             0 if self.attr.file.snapshot_and_file().0 == 0 => KernelAttr { is_exact: false, ..self },
@@ -66,7 +66,7 @@ pub fn duration(span: Span) -> Duration {
 }
 
 /// Applies the time of the last write, which the masters may not know yet.
-pub fn written_at(attr: &mut Attr, time_ns: Option<i64>) {
+pub fn apply_write_time(attr: &mut Attr, time_ns: Option<i64>) {
     if let Some(time_ns) = time_ns {
         (attr.mtime_ns, attr.ctime_ns) = after_write(attr.mtime_ns, attr.ctime_ns, time_ns);
     }

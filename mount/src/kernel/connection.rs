@@ -12,12 +12,12 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 const RESENT: u64 = 1 << 63;
 /// FUSE opcodes, and the code of the notification that makes the kernel resend unanswered requests.
 const INIT: u32 = 26;
-const WITHOUT_ANSWER: [u32; 3] = [2, 36, 42];
-const RELEASES: [u32; 2] = [18, 29];
+const NO_REPLY_OPCODES: [u32; 3] = [2, 36, 42];
+const RELEASE_OPCODES: [u32; 2] = [18, 29];
 const NOTIFY_RESEND: i32 = 7;
 /// Lengths of the two headers and of the arguments of `INIT`, in bytes.
 const REQUEST_HEADER: usize = 40;
-const ANSWER_HEADER: usize = 16;
+const REPLY_HEADER: usize = 16;
 const INIT_BYTES: usize = 64;
 /// How long `refuse_all` waits for a further request, and how many it answers at most.
 const LAST_REQUEST_WITHIN: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
@@ -31,24 +31,24 @@ pub fn request_id(request: &fuser::Request) -> (u64, bool) {
 
 /// The protocol version and features that the kernel offers in `INIT`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Offer {
+pub struct InitOffer {
     pub version: (u32, u32),
     pub features: u64,
 }
 
 /// The parts of the reply to `INIT` that later workers must match.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Terms {
+pub struct InitTerms {
     pub features: u64,
     pub write_bytes_max: u32,
 }
 
-impl Offer {
-    pub fn of(config: &KernelConfig) -> Offer {
+impl InitOffer {
+    pub fn of(config: &KernelConfig) -> InitOffer {
         let (version, features) = (config.kernel_abi(), config.capabilities());
         // fuser hides `FUSE_INIT_EXT`, which signals more than 32 feature bits.
         let extended = if features.bits() >> 32 == 0 { InitFlags::empty() } else { InitFlags::FUSE_INIT_EXT };
-        Offer { version: (version.0, version.1), features: (features | extended).bits() }
+        InitOffer { version: (version.0, version.1), features: (features | extended).bits() }
     }
 
     /// Whether the kernel can send the requests of a worker that has ended to another one: since Linux 6.9.
@@ -62,9 +62,9 @@ impl Offer {
     }
 
     /// Restricts the offer to the negotiated features, since a later worker's build may want more.
-    pub fn limited_to(self, terms: Terms) -> Offer {
+    pub fn limited_to(self, terms: InitTerms) -> InitOffer {
         let unasked = InitFlags::FUSE_INIT_EXT | InitFlags::FUSE_HAS_EXPIRE_ONLY | InitFlags::FUSE_HAS_RESEND;
-        Offer { features: self.features & (terms.features | unasked.bits()), ..self }
+        InitOffer { features: self.features & (terms.features | unasked.bits()), ..self }
     }
 
     fn request(&self) -> Vec<u8> {
@@ -80,7 +80,7 @@ impl Offer {
     }
 }
 
-fn number_at(message: &[u8], offset: usize) -> u32 {
+fn u32_at(message: &[u8], offset: usize) -> u32 {
     u32::from_ne_bytes(message[offset..][..4].try_into().expect("four bytes"))
 }
 
@@ -89,18 +89,18 @@ fn number_at(message: &[u8], offset: usize) -> u32 {
 pub fn join<F: Filesystem>(
     file_system: F,
     device: BorrowedFd,
-    offer: Offer,
+    offer: InitOffer,
     config: Config,
-) -> io::Result<(Session<F>, Terms)> {
+) -> io::Result<(Session<F>, InitTerms)> {
     let (kernel, socket) =
         socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
     rustix::io::write(&kernel, &offer.request())?;
     let session = Session::from_fd(file_system, socket, config.acl, config)?;
-    let mut answer = [0; ANSWER_HEADER + INIT_BYTES];
+    let mut answer = [0; REPLY_HEADER + INIT_BYTES];
     rustix::io::read(&kernel, &mut answer)?;
-    let field = |offset| number_at(&answer, ANSWER_HEADER + offset);
+    let field = |offset| u32_at(&answer, REPLY_HEADER + offset);
     let terms =
-        Terms { features: u64::from(field(12)) | u64::from(field(32)) << 32, write_bytes_max: field(20) };
+        InitTerms { features: u64::from(field(12)) | u64::from(field(32)) << 32, write_bytes_max: field(20) };
     #[expect(unsafe_code, reason = "the session owns the descriptor, and has no means to replace it")]
     // SAFETY: both descriptors are open. The call replaces one in a single step, so its number is never free, and the session
     // still owns an open file. It has no threads yet.
@@ -123,7 +123,7 @@ impl Device {
     }
 
     fn write_header(&self, code: i32, request: &[u8]) -> io::Result<()> {
-        let header = [&(ANSWER_HEADER as u32).to_ne_bytes(), &code.to_ne_bytes(), request].concat();
+        let header = [&(REPLY_HEADER as u32).to_ne_bytes(), &code.to_ne_bytes(), request].concat();
         Ok(rustix::io::write(&self.0, &header).map(drop)?)
     }
 
@@ -143,7 +143,7 @@ impl Device {
     /// next worker.
     pub fn refuse_waiting(&self) -> io::Result<()> {
         // Do not wait for further requests: a busy program could keep the keeper here for ever.
-        let refused = self.refuse_all(&RELEASES, &Timespec::default());
+        let refused = self.refuse_all(&RELEASE_OPCODES, &Timespec::default());
         // Restore blocking mode, since workers share this open file description.
         rustix::io::ioctl_fionbio(&self.0, false)?;
         refused.and_then(|()| self.resend())
@@ -157,7 +157,7 @@ impl Device {
                 break;
             }
             if rustix::io::read(&self.0, &mut request).is_ok()
-                && !WITHOUT_ANSWER.iter().chain(spared).any(|kind| *kind == number_at(&request, 4))
+                && !NO_REPLY_OPCODES.iter().chain(spared).any(|kind| *kind == u32_at(&request, 4))
             {
                 // The write fails if the request's program was killed.
                 let _ = self.write_header(-libc::EIO, &request[8..16]);

@@ -1,6 +1,6 @@
 //! Translates refusals and failures into error numbers for programs.
 
-use crate::kernel::process::check_wanted;
+use crate::kernel::process::check_not_killed;
 use client::Error;
 use common::{Code, Refusal};
 
@@ -42,7 +42,7 @@ impl Errno {
 impl From<Error> for Errno {
     fn from(error: Error) -> Errno {
         let Error::Refused(refusal) = &error else {
-            if let Err(killed) = check_wanted() {
+            if let Err(killed) = check_not_killed() {
                 return killed;
             }
             tracing::warn!(%error, "reported an I/O error to a program");

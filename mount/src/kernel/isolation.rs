@@ -12,7 +12,7 @@ use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
 use std::sync::mpsc::{Sender, channel};
 
 /// `FUSE_DEV_IOC_CLONE`
-const CLONE: rustix::ioctl::Opcode = rustix::ioctl::opcode::read::<u32>(229, 0);
+const CLONE_IOCTL: rustix::ioctl::Opcode = rustix::ioctl::opcode::read::<u32>(229, 0);
 /// Maximum number of idle notifier threads. Further ones exit.
 const IDLE_MAX: usize = 8;
 
@@ -20,7 +20,7 @@ type Job = Box<dyn FnOnce() + Send>;
 
 pub struct Isolation {
     /// The descriptor to which the session's notifier writes.
-    number: RawFd,
+    session_fd: RawFd,
     /// `None` if this process may not open the device.
     clone: Option<File>,
     idle: Mutex<Vec<Sender<Job>>>,
@@ -28,22 +28,22 @@ pub struct Isolation {
 
 impl Isolation {
     pub fn new(session: BorrowedFd) -> Isolation {
-        let number = session.as_raw_fd();
-        let clone = clone_of(number).inspect_err(|error| {
+        let session_fd = session.as_raw_fd();
+        let clone = clone_of(session_fd).inspect_err(|error| {
             tracing::warn!(%error, "cannot clone /dev/fuse, so programs may hang until `umount -f` if this mount is killed");
         });
-        Isolation { number, clone: clone.ok(), idle: Mutex::default() }
+        Isolation { session_fd, clone: clone.ok(), idle: Mutex::default() }
     }
 
     /// Blocks until `notify` has run. It may use no descriptor but that of the session.
     pub fn run(&self, notify: impl Fn() -> io::Result<()> + Send + 'static) -> io::Result<()> {
         let idle = self.idle.lock().pop();
         let Some(thread) = idle.or_else(|| self.start_thread()) else { return notify() };
-        let (tell, told) = channel();
+        let (sender, receiver) = channel();
         // Send `notify` back to the caller: it may own descriptors that the isolated thread cannot close.
-        let job = move || drop(tell.send((notify(), notify)));
+        let job = move || drop(sender.send((notify(), notify)));
         thread.send(Box::new(job)).expect("a thread runs as long as it has a sender");
-        let (outcome, _notify) = told.recv().map_err(io::Error::other)?;
+        let (outcome, _notify) = receiver.recv().map_err(io::Error::other)?;
         let mut idle = self.idle.lock();
         if idle.len() < IDLE_MAX {
             idle.push(thread);
@@ -53,10 +53,10 @@ impl Isolation {
 
     /// Starts an isolated thread. On `None`, the caller sends the notification itself.
     fn start_thread(&self) -> Option<Sender<Job>> {
-        let (clone, number, (sender, jobs)) =
-            (self.clone.as_ref()?.as_raw_fd(), self.number, channel::<Job>());
+        let (clone, session_fd, (sender, jobs)) =
+            (self.clone.as_ref()?.as_raw_fd(), self.session_fd, channel::<Job>());
         let serve = move || {
-            if let Err(error) = keep_only(clone, number) {
+            if let Err(error) = keep_only(clone, session_fd) {
                 tracing::debug!(%error, "a thread has descriptors of its own only since Linux 5.9");
             }
             jobs.into_iter().for_each(|job| job());
@@ -70,25 +70,26 @@ impl Isolation {
 }
 
 fn clone_of(connection: RawFd) -> io::Result<File> {
-    let (clone, mut number) = (File::options().read(true).write(true).open("/dev/fuse")?, connection as u32);
+    let (clone, mut session_fd) =
+        (File::options().read(true).write(true).open("/dev/fuse")?, connection as u32);
     #[expect(unsafe_code, reason = "fuser does not offer its clones")]
     // SAFETY: the kernel reads one `u32` at the address, which lives during the call.
-    let done = unsafe { libc::ioctl(clone.as_raw_fd(), CLONE as _, &raw mut number) };
+    let done = unsafe { libc::ioctl(clone.as_raw_fd(), CLONE_IOCTL as _, &raw mut session_fd) };
     if done < 0 { Err(io::Error::last_os_error()) } else { Ok(clone) }
 }
 
-/// Gives this thread a table of descriptors with `clone` under `number`, and otherwise only standard error.
+/// Gives this thread a table of descriptors with `clone` under `session_fd`, and otherwise only standard error.
 #[expect(unsafe_code, reason = "the standard library knows only one table of descriptors")]
-fn keep_only(clone: RawFd, number: RawFd) -> io::Result<()> {
+fn keep_only(clone: RawFd, session_fd: RawFd) -> io::Result<()> {
     let check = |done: i64| if done < 0 { Err(io::Error::last_os_error()) } else { Ok(()) };
     // SAFETY: the flag copies the table first, so no other thread loses a descriptor. This one owns none, and its jobs use only
-    // `number`.
+    // `session_fd`.
     let close = |first: RawFd, last: RawFd| unsafe {
         libc::syscall(libc::SYS_close_range, first, last, libc::CLOSE_RANGE_UNSHARE)
     };
     check(close(0, 1))?;
-    // SAFETY: the table is private by now, and `number` goes on leading to the same connection.
-    check(unsafe { libc::dup3(clone, number, libc::O_CLOEXEC) }.into())?;
+    // SAFETY: the table is private by now, and `session_fd` goes on leading to the same connection.
+    check(unsafe { libc::dup3(clone, session_fd, libc::O_CLOEXEC) }.into())?;
     // The link to the keeper and the journal were opened earlier, so the first range is not empty.
-    check(close(3, number - 1)).and(check(close(number + 1, RawFd::MAX)))
+    check(close(3, session_fd - 1)).and(check(close(session_fd + 1, RawFd::MAX)))
 }

@@ -16,11 +16,11 @@ use tokio::sync::Notify;
 const TICK: Duration = Duration::from_millis(100);
 /// How long the exit of a killed program waits for each file with unflushed data. The flush usually finishes
 /// by then, so other machines see the data.
-const KILLED_CLOSES: Duration = Duration::from_secs(2);
-/// Like `KILLED_CLOSES`, for a program that exits by itself. The kernel no longer delivers signals to it.
-const ENDED_CLOSES: Duration = Duration::from_secs(30);
+const KILLED_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Like `KILLED_CLOSE_TIMEOUT`, for a program that exits by itself. The kernel no longer delivers signals to it.
+const EXITED_CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Signals that do not end a program that has no handler for them.
-const HARMLESS: [i32; 8] = [
+const NON_FATAL_SIGNALS: [i32; 8] = [
     libc::SIGCHLD,
     libc::SIGCONT,
     libc::SIGSTOP,
@@ -32,9 +32,9 @@ const HARMLESS: [i32; 8] = [
 ];
 /// Attempts to read a thread's system call. `/proc` shows it only once the thread sleeps, shortly after its
 /// request.
-const LOOKS: u32 = 40;
+const SYSCALL_READ_ATTEMPTS: u32 = 40;
 /// Pause between two attempts to read a thread's system call.
-const LOOKS_APART: Duration = Duration::from_micros(50);
+const SYSCALL_READ_INTERVAL: Duration = Duration::from_micros(50);
 
 /// A thread of a program; 0 if it is in another PID namespace than the mount.
 #[derive(Clone, Copy, Debug)]
@@ -61,13 +61,13 @@ fn native_call(line: &str) -> Option<i64> {
 impl CallingProcess {
     /// A file of the thread in `/proc`; none if the thread is in another PID namespace, or this process may
     /// not read the file.
-    pub fn look(self, file: &str) -> Option<String> {
+    pub fn read_proc(self, file: &str) -> Option<String> {
         let is_seen = self.0 != 0 && is_proc_ours();
         is_seen.then(|| std::fs::read_to_string(format!("/proc/{}/{file}", self.0)).ok()).flatten()
     }
 
     /// Whether the thread is in a rename system call; `None` if that is unknown.
-    pub fn renames(self) -> Option<bool> {
+    pub fn is_renaming(self) -> Option<bool> {
         let call = self.system_call()?;
         #[cfg(target_arch = "x86_64")]
         let is_first = call == libc::SYS_rename;
@@ -89,21 +89,24 @@ impl CallingProcess {
     }
 
     /// Whether `group` is a supplementary group of the thread; `false` if that is unknown.
-    pub async fn is_in(self, group: u32) -> bool {
-        let status =
-            tokio::task::spawn_blocking(move || self.look("status")).await.ok().flatten().unwrap_or_default();
+    pub async fn is_in_group(self, group: u32) -> bool {
+        let status = tokio::task::spawn_blocking(move || self.read_proc("status"))
+            .await
+            .ok()
+            .flatten()
+            .unwrap_or_default();
         let groups = procfs::field(&status, "Groups").unwrap_or("");
         groups.split_whitespace().any(|its| its.parse() == Ok(group))
     }
 
     /// The number of the thread's current system call.
     fn system_call(self) -> Option<i64> {
-        for _ in 0..LOOKS {
-            let line = self.look("syscall")?;
+        for _ in 0..SYSCALL_READ_ATTEMPTS {
+            let line = self.read_proc("syscall")?;
             if !line.starts_with("running") {
                 return native_call(&line);
             }
-            std::thread::sleep(LOOKS_APART);
+            std::thread::sleep(SYSCALL_READ_INTERVAL);
         }
         None
     }
@@ -111,12 +114,12 @@ impl CallingProcess {
     /// Reads the thread's signals. While the program exits, this can block until the mount has answered other
     /// requests, so it must not run on a thread that serves requests.
     fn signals(self) -> Option<Signals> {
-        self.look("status").map(|status| Signals::of(&status))
+        self.read_proc("status").map(|status| Signals::of(&status))
     }
 
     /// Evaluates `is_over` for the program's current signals and waiting time. Never returns if the signals
     /// cannot be read.
-    async fn looks(self, is_over: fn(&Signals, Duration) -> bool, waited: Duration) -> bool {
+    async fn check_signals(self, is_over: fn(&Signals, Duration) -> bool, waited: Duration) -> bool {
         match tokio::task::spawn_blocking(move || self.signals()).await {
             Ok(Some(signals)) => is_over(&signals, waited),
             _ => pending().await,
@@ -124,48 +127,48 @@ impl CallingProcess {
     }
 
     /// Returns when `is_over` is true for the program's signals and its time of waiting.
-    async fn becomes(self, is_over: fn(&Signals, Duration) -> bool) {
+    async fn wait_for_signals(self, is_over: fn(&Signals, Duration) -> bool) {
         TICKS.next().await;
         let began = Instant::now();
         loop {
             TICKS.next().await;
-            if self.looks(is_over, began.elapsed()).await {
+            if self.check_signals(is_over, began.elapsed()).await {
                 return;
             }
         }
     }
 
     /// Carries out a request. If the program is killed meanwhile, this returns `EINTR`, and the request goes
-    /// on in the background, where `unused` receives its result.
+    /// on in the background, where `cleanup` receives its result.
     pub fn finish<T: Send + 'static>(
         self,
-        what: impl Future<Output = Outcome<T>> + Send + 'static,
-        unused: impl FnOnce(T) + Send + 'static,
+        operation: impl Future<Output = Outcome<T>> + Send + 'static,
+        cleanup: impl FnOnce(T) + Send + 'static,
     ) -> impl Future<Output = Outcome<T>> + Send + 'static {
-        self.finish_unless(|signals, _| signals.kill(), Running::new(what), unused)
+        self.finish_unless(|signals, _| signals.is_fatal(), RunningRequest::new(operation), cleanup)
     }
 
     /// Like `finish`, for the close of a file, which the kernel also requests for programs that have ended.
     pub fn finish_close(
         self,
-        what: impl Future<Output = Outcome<()>> + Send + 'static,
+        operation: impl Future<Output = Outcome<()>> + Send + 'static,
     ) -> impl Future<Output = Outcome<()>> + Send + 'static {
-        self.finish_unless(Signals::end_close, Running::new(what), drop)
+        self.finish_unless(Signals::should_abort_close, RunningRequest::new(operation), drop)
     }
 
     async fn finish_unless<T: Send + 'static>(
         self,
         is_over: fn(&Signals, Duration) -> bool,
-        Running { request, mut what }: Running<T>,
-        unused: impl FnOnce(T) + Send + 'static,
+        RunningRequest { request, mut operation }: RunningRequest<T>,
+        cleanup: impl FnOnce(T) + Send + 'static,
     ) -> Outcome<T> {
         tokio::select! {
             biased;
-            done = &mut what => done,
-            () = self.becomes(is_over) => {
+            done = &mut operation => done,
+            () = self.wait_for_signals(is_over) => {
                 request.is_abandoned.store(true, Ordering::Release);
                 request.on_abandoned.notify_waiters();
-                tokio::spawn(async move { what.await.map(unused) });
+                tokio::spawn(async move { operation.await.map(cleanup) });
                 Err(Errno::EINTR)
             }
         }
@@ -173,30 +176,33 @@ impl CallingProcess {
 }
 
 /// A request that is being carried out.
-struct Running<T> {
+struct RunningRequest<T> {
     request: Arc<Request>,
     /// Boxed, since the future is large, and each move would copy it.
-    what: Pin<Box<dyn Future<Output = Outcome<T>> + Send>>,
+    operation: Pin<Box<dyn Future<Output = Outcome<T>> + Send>>,
 }
 
-impl<T: Send + 'static> Running<T> {
-    fn new(what: impl Future<Output = Outcome<T>> + Send + 'static) -> Running<T> {
+impl<T: Send + 'static> RunningRequest<T> {
+    fn new(operation: impl Future<Output = Outcome<T>> + Send + 'static) -> RunningRequest<T> {
         let request = Arc::<Request>::default();
-        Running { what: Box::pin(REQUEST.scope(request.clone(), what)), request }
+        RunningRequest { operation: Box::pin(REQUEST.scope(request.clone(), operation)), request }
     }
 }
 
 /// Wakes all waiting requests every `TICK`. A timer for each request would wake a thread for each.
 struct Ticks {
     /// Whether the ticker thread is running.
-    runs: AtomicBool,
+    is_running: AtomicBool,
     /// Whether any request has waited since the last tick.
     is_awaited: AtomicBool,
     tick: Notify,
 }
 
-static TICKS: Ticks =
-    Ticks { runs: AtomicBool::new(false), is_awaited: AtomicBool::new(false), tick: Notify::const_new() };
+static TICKS: Ticks = Ticks {
+    is_running: AtomicBool::new(false),
+    is_awaited: AtomicBool::new(false),
+    tick: Notify::const_new(),
+};
 
 impl Ticks {
     async fn next(&'static self) {
@@ -204,7 +210,7 @@ impl Ticks {
         // `run` accesses the two flags in the opposite order, so that at least one of the two threads sees
         // what the other did.
         self.is_awaited.store(true, Ordering::SeqCst);
-        if !self.runs.load(Ordering::SeqCst) && !self.runs.swap(true, Ordering::SeqCst) {
+        if !self.is_running.load(Ordering::SeqCst) && !self.is_running.swap(true, Ordering::SeqCst) {
             std::thread::spawn(|| self.run());
         }
         tick.await;
@@ -215,9 +221,9 @@ impl Ticks {
         loop {
             std::thread::sleep(TICK);
             if !self.is_awaited.swap(false, Ordering::SeqCst) {
-                self.runs.store(false, Ordering::SeqCst);
+                self.is_running.store(false, Ordering::SeqCst);
                 let is_needed = self.is_awaited.load(Ordering::SeqCst);
-                if !is_needed || self.runs.swap(true, Ordering::SeqCst) {
+                if !is_needed || self.is_running.swap(true, Ordering::SeqCst) {
                     return;
                 }
             }
@@ -234,7 +240,7 @@ struct Signals {
     /// Signals for which the program has a handler.
     handled: u64,
     /// The program has given its memory back: it is exiting.
-    exits: bool,
+    is_exiting: bool,
 }
 
 impl Signals {
@@ -244,21 +250,21 @@ impl Signals {
         Signals {
             pending: (set("SigPnd") | set("ShdPnd")) & !set("SigBlk") & !set("SigIgn"),
             handled: set("SigCgt"),
-            exits: procfs::is_exiting(status),
+            is_exiting: procfs::is_exiting(status),
         }
     }
 
     /// Whether a pending signal kills the program. Handled signals are delivered only after the call returns,
     /// as on other file systems: programs do not expect `EINTR` from a file.
-    fn kill(&self) -> bool {
-        let harmless = HARMLESS.iter().fold(0, |all, signal| all | 1 << (signal - 1));
+    fn is_fatal(&self) -> bool {
+        let harmless = NON_FATAL_SIGNALS.iter().fold(0, |all, signal| all | 1 << (signal - 1));
         self.pending & !self.handled & !harmless != 0
     }
 
     /// Whether a program that has waited this long in `close` should stop waiting.
-    fn end_close(&self, waited: Duration) -> bool {
-        match (self.exits, self.kill()) {
-            (true, killed) => waited >= if killed { KILLED_CLOSES } else { ENDED_CLOSES },
+    fn should_abort_close(&self, waited: Duration) -> bool {
+        match (self.is_exiting, self.is_fatal()) {
+            (true, killed) => waited >= if killed { KILLED_CLOSE_TIMEOUT } else { EXITED_CLOSE_TIMEOUT },
             (false, killed) => killed,
         }
     }
@@ -288,14 +294,14 @@ async fn abandoned() {
 }
 
 /// Fails if the program that made the request was killed. Other programs may have changed the file since.
-pub fn check_wanted() -> Outcome<()> {
+pub fn check_not_killed() -> Outcome<()> {
     let is_abandoned = REQUEST.try_with(|request| request.is_abandoned.load(Ordering::Acquire));
     if is_abandoned.unwrap_or(false) { Err(Errno::EINTR) } else { Ok(()) }
 }
 
 /// Sends a change to the masters, and gives up when the calling program is killed: the change must not
 /// overwrite later changes by other programs.
-pub async fn while_wanted<T>(change: impl Future<Output = client::Result<T>>) -> client::Result<T> {
+pub async fn unless_killed<T>(change: impl Future<Output = client::Result<T>>) -> client::Result<T> {
     let began = Instant::now();
     tokio::select! {
         biased;
@@ -319,12 +325,12 @@ mod tests {
         let path = std::env::temp_dir().join(format!("cairn-flock-{}", std::process::id()));
         let held = File::create(&path).unwrap();
         held.lock().unwrap();
-        let (tell, on_abandoned) = mpsc::channel();
+        let (sender, on_abandoned) = mpsc::channel();
         let waits = std::thread::spawn({
             let path = path.clone();
             move || {
                 let me = std::fs::read_link("/proc/thread-self").unwrap();
-                tell.send(me.file_name().unwrap().to_str().unwrap().parse().unwrap()).unwrap();
+                sender.send(me.file_name().unwrap().to_str().unwrap().parse().unwrap()).unwrap();
                 File::open(&path).unwrap().lock().unwrap();
             }
         });
@@ -334,7 +340,7 @@ mod tests {
             assert!(std::time::Instant::now() < end, "the thread is never seen in flock");
         }
         let signals = caller.signals().unwrap();
-        assert!(!signals.kill() && !signals.exits);
+        assert!(!signals.is_fatal() && !signals.is_exiting);
         held.unlock().unwrap();
         waits.join().unwrap();
         assert_eq!(CallingProcess(0).system_call(), None);
@@ -349,9 +355,9 @@ mod tests {
     }
 
     /// Signals as in `/proc/PID/status`. A program that exits has no memory there.
-    fn signals(pending: &[i32], handled: &[i32], exits: bool) -> Signals {
+    fn signals(pending: &[i32], handled: &[i32], is_exiting: bool) -> Signals {
         let set = |all: &[i32]| all.iter().fold(0u64, |set, signal| set | 1 << (signal - 1));
-        let memory = if exits { "" } else { "VmSize:\t    5600 kB\n" };
+        let memory = if is_exiting { "" } else { "VmSize:\t    5600 kB\n" };
         let (pending, blocked) = (set(pending), set(&[libc::SIGHUP]));
         Signals::of(&format!(
             "Name:\ta\n{memory}SigPnd:\t{:016x}\nShdPnd:\t{pending:016x}\nSigBlk:\t{blocked:016x}\nSigIgn:\t{:016x}\nSigCgt:\t{:016x}\n",
@@ -363,21 +369,24 @@ mod tests {
 
     #[test]
     fn signals_kill_whoever_does_not_handle_them() {
-        let kill = |pending, handled| signals(pending, handled, false).kill();
-        assert!(kill(&[libc::SIGKILL], &[]) && kill(&[libc::SIGQUIT], &[libc::SIGINT]));
-        assert!(kill(&[libc::SIGTERM, libc::SIGKILL], &[libc::SIGTERM]));
-        assert!(!kill(&[libc::SIGTERM], &[libc::SIGTERM]), "the program handles it when its call returns");
-        assert!(!kill(&[libc::SIGHUP, libc::SIGPIPE], &[]), "one is blocked, the other ignored");
-        assert!(!kill(&[libc::SIGTSTP, libc::SIGCHLD], &[]) && !kill(&[], &[]));
+        let is_fatal = |pending, handled| signals(pending, handled, false).is_fatal();
+        assert!(is_fatal(&[libc::SIGKILL], &[]) && is_fatal(&[libc::SIGQUIT], &[libc::SIGINT]));
+        assert!(is_fatal(&[libc::SIGTERM, libc::SIGKILL], &[libc::SIGTERM]));
+        assert!(
+            !is_fatal(&[libc::SIGTERM], &[libc::SIGTERM]),
+            "the program handles it when its call returns"
+        );
+        assert!(!is_fatal(&[libc::SIGHUP, libc::SIGPIPE], &[]), "one is blocked, the other ignored");
+        assert!(!is_fatal(&[libc::SIGTSTP, libc::SIGCHLD], &[]) && !is_fatal(&[], &[]));
     }
 
     #[test]
     fn a_program_that_exits_waits_a_while_for_its_written_data() {
         let (short, long) = (Duration::from_secs(1), Duration::from_secs(60));
-        let ends = |pending, exits, waited| signals(pending, &[], exits).end_close(waited);
+        let ends = |pending, is_exiting, waited| signals(pending, &[], is_exiting).should_abort_close(waited);
         assert!(ends(&[libc::SIGTERM], false, short) && !ends(&[], false, long));
-        assert!(!ends(&[libc::SIGTERM], true, short) && ends(&[libc::SIGTERM], true, KILLED_CLOSES));
-        assert!(!ends(&[], true, KILLED_CLOSES) && ends(&[], true, long));
+        assert!(!ends(&[libc::SIGTERM], true, short) && ends(&[libc::SIGTERM], true, KILLED_CLOSE_TIMEOUT));
+        assert!(!ends(&[], true, KILLED_CLOSE_TIMEOUT) && ends(&[], true, long));
     }
 
     /// The killed program gets `EINTR` at once, and its request finishes in the background.
@@ -387,16 +396,16 @@ mod tests {
         let mut program = std::process::Command::new("sleep").arg("60").spawn().unwrap();
         let caller = CallingProcess(program.id());
         let (go, gone) = tokio::sync::oneshot::channel::<()>();
-        let (tell, on_abandoned) = tokio::sync::oneshot::channel();
-        let what = async move {
-            assert!(check_wanted().is_ok());
-            assert!(while_wanted(async { Ok(()) }).await.is_ok());
-            let changed = while_wanted(pending::<client::Result<()>>()).await;
-            assert!(changed.is_err() && check_wanted().is_err());
-            assert!(while_wanted(async { Ok(()) }).await.is_err(), "the change would come too late");
+        let (sender, on_abandoned) = tokio::sync::oneshot::channel();
+        let operation = async move {
+            assert!(check_not_killed().is_ok());
+            assert!(unless_killed(async { Ok(()) }).await.is_ok());
+            let changed = unless_killed(pending::<client::Result<()>>()).await;
+            assert!(changed.is_err() && check_not_killed().is_err());
+            assert!(unless_killed(async { Ok(()) }).await.is_err(), "the change would come too late");
             gone.await.map_err(|_| Errno::EIO)
         };
-        let done = tokio::spawn(caller.finish(what, |()| tell.send(()).unwrap()));
+        let done = tokio::spawn(caller.finish(operation, |()| sender.send(()).unwrap()));
         // The test has not waited for the process yet, so `/proc` still shows its signals.
         program.kill().unwrap();
         let done = tokio::time::timeout(LIMIT, done).await.expect("the program still waits").unwrap();

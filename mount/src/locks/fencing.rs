@@ -21,16 +21,16 @@ impl Locks {
         inherited: &mut Inherited,
     ) -> client::Result<()> {
         let earlier: Vec<WriterIds> =
-            inherited.look(Kind::Writer).into_iter().map(id_of).map(WriterIds::of).collect();
+            inherited.peek(Kind::Writer).into_iter().map(id_of).map(WriterIds::of).collect();
         // Writes can be in flight only if a file is marked dirty: the mark is set before sending, and stays
         // until the stores reply.
-        if !inherited.look::<0>(Kind::Unsaved).is_empty() {
+        if !inherited.peek::<0>(Kind::Unsaved).is_empty() {
             for ids in &earlier {
                 self.client.fence_writes(*ids).await?;
             }
         }
         // Derive the writer ids from the lease holder, since only such ids are fenced along with it.
-        let holder = inherited.look(Kind::Lease).pop().map(id_of);
+        let holder = inherited.peek(Kind::Lease).pop().map(id_of);
         let ids = holder.map(|holder| {
             let last = earlier.iter().filter(|ids| ids.are_under(holder)).max();
             last.map_or(WriterIds::under(holder), |ids| ids.next())

@@ -21,12 +21,12 @@ use tokio::sync::futures::Notified;
 /// How long claims last after a renewal, by the clock of this machine.
 const LEASE: Span = Span::from_ms(LOCK_LEASE_MS * (100 - DRIFT_PERCENT) / 100);
 /// Maximum of claims returned at a time.
-const UNUSED_MAX: usize = 64;
+const RETURNED_CLAIMS_MAX: usize = 64;
 
 /// A lock that a program requests.
 #[derive(Clone, Copy, Debug)]
 pub struct LockRequest {
-    pub of: Lockable,
+    pub target: Lockable,
     pub range: LockRange,
     /// The owner of the lock, as the kernel identifies it.
     pub owner: u64,
@@ -39,7 +39,7 @@ pub struct LockRequest {
 
 /// The result of an attempt to lock, without requests to the masters.
 #[derive(Debug)]
-pub(super) enum Step {
+pub(super) enum LockAttempt {
     Locked,
     /// These owners on this mount hold conflicting locks.
     Conflict(Vec<u64>),
@@ -73,15 +73,15 @@ struct Lease {
 }
 
 struct FileLocks {
-    owners: HashMap<u64, Held>,
+    owners: HashMap<u64, OwnerLocks>,
     claimed: LockRanges,
     /// Whether the masters have delegated a wider range than was requested.
-    wide: bool,
+    is_wide: bool,
     /// Whether any range was ever claimed. Unlocking does not flush, so data written under a lock can stay
     /// unsent until the claim is returned.
     was_claimed: bool,
     /// Must be held to change the claim.
-    gate: Arc<tokio::sync::Mutex<()>>,
+    claim_lock: Arc<tokio::sync::Mutex<()>>,
     used: Instant,
     /// Shows the next worker that this file may have a claim.
     _record: Record,
@@ -89,7 +89,7 @@ struct FileLocks {
 
 /// The locks of one owner in a file.
 #[derive(Default)]
-struct Held {
+struct OwnerLocks {
     /// Each range belongs to the handle through which it was locked last. The owner of a `flock` lock, or of one of an open file
     /// description, is an address in the kernel. A new open file can get it before the mount has released the old handle.
     ranges: BTreeMap<u64, LockRanges>,
@@ -97,23 +97,23 @@ struct Held {
     record: Option<Record>,
 }
 
-impl Held {
+impl OwnerLocks {
     fn all(&self) -> impl Iterator<Item = LockRange> {
         self.ranges.values().flat_map(LockRanges::iter).copied()
     }
 
-    fn conflict(&self, wanted: &LockRange) -> Option<LockRange> {
+    fn conflict(&self, request: &LockRange) -> Option<LockRange> {
         match self.ranges.first_key_value().filter(|_| self.ranges.len() == 1) {
-            Some((_, ranges)) => ranges.conflict(wanted),
+            Some((_, ranges)) => ranges.conflict(request),
             // Programs see adjacent ranges as one.
-            None => self.all().collect::<LockRanges>().conflict(wanted),
+            None => self.all().collect::<LockRanges>().conflict(request),
         }
     }
 
-    fn lock(&mut self, wanted: &LockRequest) {
-        self.unlock(wanted.range.first, wanted.range.last);
-        self.ranges.entry(wanted.handle).or_default().lock(wanted.range);
-        self.pid = wanted.pid;
+    fn lock(&mut self, request: &LockRequest) {
+        self.unlock(request.range.first, request.range.last);
+        self.ranges.entry(request.handle).or_default().lock(request.range);
+        self.pid = request.pid;
     }
 
     fn unlock(&mut self, first: u64, last: u64) {
@@ -127,22 +127,22 @@ impl FileLocks {
         FileLocks {
             owners: HashMap::new(),
             claimed: LockRanges::default(),
-            wide: false,
+            is_wide: false,
             was_claimed: false,
-            gate: Arc::default(),
+            claim_lock: Arc::default(),
             used: Instant::now(),
             _record: record,
         }
     }
 
     /// The ranges that must stay claimed for the locks that programs hold.
-    fn needed(&self) -> LockRanges {
-        self.owners.values().flat_map(Held::all).collect()
+    fn locked_ranges(&self) -> LockRanges {
+        self.owners.values().flat_map(OwnerLocks::all).collect()
     }
 
     /// Returns `ENOLCK` if a change of an owner's locks could make the claim exceed `CLAIM_RANGES_MAX`. The
     /// number of distinct locked ranges bounds the claim, whichever locks are released later.
-    fn check_room(&self, owner: u64, change: impl FnOnce(&mut Held)) -> Outcome<()> {
+    fn check_range_limit(&self, owner: u64, change: impl FnOnce(&mut OwnerLocks)) -> Outcome<()> {
         let count: usize =
             self.owners.values().flat_map(|held| held.ranges.values()).map(LockRanges::len).sum();
         // A change adds at most two ranges.
@@ -150,7 +150,7 @@ impl FileLocks {
             return Ok(());
         }
         let ranges = self.owners.get(&owner).map(|held| held.ranges.clone()).unwrap_or_default();
-        let mut changed = Held { ranges, ..Held::default() };
+        let mut changed = OwnerLocks { ranges, ..OwnerLocks::default() };
         let before = changed.all().count();
         change(&mut changed);
         let others =
@@ -162,10 +162,10 @@ impl FileLocks {
     }
 
     /// The conflicting locks of other owners.
-    fn others(&self, wanted: &LockRequest) -> Vec<(u64, LockRange, u32)> {
-        let others = self.owners.iter().filter(|(other, _)| **other != wanted.owner);
+    fn conflicts(&self, request: &LockRequest) -> Vec<(u64, LockRange, u32)> {
+        let others = self.owners.iter().filter(|(other, _)| **other != request.owner);
         let in_the_way =
-            others.filter_map(|(other, held)| Some((*other, held.conflict(&wanted.range)?, held.pid)));
+            others.filter_map(|(other, held)| Some((*other, held.conflict(&request.range)?, held.pid)));
         in_the_way.collect()
     }
 }
@@ -174,38 +174,38 @@ impl State {
     /// Drops the lease and all locks, fails the affected handles, and discards their unsent data.
     fn lose(&mut self, handles: &Handles) {
         self.lease = None;
-        for (of, file) in self.files.drain().filter(|(_, file)| file.was_claimed) {
+        for (target, file) in self.files.drain().filter(|(_, file)| file.was_claimed) {
             if !file.owners.is_empty() {
-                tracing::error!(file = %of.file, "file locks are lost: the masters did not hear from this mount for too long, or it was evicted");
+                tracing::error!(file = %target.file, "file locks are lost: the masters did not hear from this mount for too long, or it was evicted");
                 // A program can write through another descriptor than the one with the lock.
                 let has_lock = |handle| file.owners.values().any(|held| held.ranges.contains_key(&handle));
-                handles.lose(of.file, |handle| has_lock(handle) || is_writer(FileHandle(handle)));
+                handles.lose(target.file, |handle| has_lock(handle) || is_writer(FileHandle(handle)));
             }
-            if let Some(open) = handles.get(of.file) {
+            if let Some(open) = handles.get(target.file) {
                 // Another machine may have locked the file, and written to it.
                 open.abandon();
             }
         }
     }
 
-    fn file(&mut self, journal: &Arc<Journal>, of: Lockable) -> &mut FileLocks {
-        self.files.entry(of).or_insert_with(|| FileLocks::new(records::of_claim(journal, of)))
+    fn file(&mut self, journal: &Arc<Journal>, target: Lockable) -> &mut FileLocks {
+        self.files.entry(target).or_insert_with(|| FileLocks::new(records::claim_record(journal, target)))
     }
 
-    fn step(&mut self, journal: &Arc<Journal>, wanted: &LockRequest) -> Step {
-        let file = self.file(journal, wanted.of);
+    fn try_lock(&mut self, journal: &Arc<Journal>, request: &LockRequest) -> LockAttempt {
+        let file = self.file(journal, request.target);
         file.used = Instant::now();
-        let others = file.others(wanted);
+        let others = file.conflicts(request);
         if !others.is_empty() {
-            return Step::Conflict(others.into_iter().map(|(owner, ..)| owner).collect());
+            return LockAttempt::Conflict(others.into_iter().map(|(owner, ..)| owner).collect());
         }
-        if !file.claimed.covers(&wanted.range) {
-            return Step::Unclaimed;
+        if !file.claimed.covers(&request.range) {
+            return LockAttempt::Unclaimed;
         }
-        let held = file.owners.entry(wanted.owner).or_default();
-        held.lock(wanted);
-        held.save(journal, wanted.of, wanted.owner);
-        Step::Locked
+        let held = file.owners.entry(request.owner).or_default();
+        held.lock(request);
+        held.save(journal, request.target, request.owner);
+        LockAttempt::Locked
     }
 
     /// Whether one of `others` waits for `owner`, directly or not: to wait for them would be a deadlock.
@@ -259,8 +259,8 @@ impl LockTable {
         self.state().lease.as_ref().map(|lease| lease.holder)
     }
 
-    pub(super) fn begin_lease(&self, holder: ClientId, asked: Time) {
-        self.state().lease = Some(Lease::new(&self.journal, holder, asked + LEASE));
+    pub(super) fn begin_lease(&self, holder: ClientId, requested_at: Time) {
+        self.state().lease = Some(Lease::new(&self.journal, holder, requested_at + LEASE));
     }
 
     pub(super) fn end_lease(&self) -> Option<ClientId> {
@@ -268,12 +268,12 @@ impl LockTable {
     }
 
     /// Records that an owner waits for the owners `others`, or returns `EDEADLK`.
-    pub(super) fn begin_wait(&self, wanted: &LockRequest, others: Vec<u64>) -> Outcome<()> {
+    pub(super) fn begin_wait(&self, request: &LockRequest, others: Vec<u64>) -> Outcome<()> {
         let mut state = self.state();
-        if !wanted.of.flock && state.is_deadlock(wanted.owner, &others) {
+        if !request.target.flock && state.is_deadlock(request.owner, &others) {
             return Err(Errno::EDEADLK);
         }
-        state.waiting.insert(wanted.owner, others);
+        state.waiting.insert(request.owner, others);
         Ok(())
     }
 
@@ -283,11 +283,11 @@ impl LockTable {
 
     /// A conflicting lock and its process, if there is one. The outer `None` means that only the masters
     /// know.
-    pub(super) fn conflict(&self, wanted: &LockRequest) -> Option<Option<(LockRange, u32)>> {
+    pub(super) fn conflict(&self, request: &LockRequest) -> Option<Option<(LockRange, u32)>> {
         let state = self.state();
-        let file = state.files.get(&wanted.of)?;
-        let conflict = file.others(wanted).pop().map(|(_, range, pid)| (range, pid));
-        (conflict.is_some() || file.claimed.covers(&wanted.range)).then_some(conflict)
+        let file = state.files.get(&request.target)?;
+        let conflict = file.conflicts(request).pop().map(|(_, range, pid)| (range, pid));
+        (conflict.is_some() || file.claimed.covers(&request.range)).then_some(conflict)
     }
 
     /// If the lease has expired, discards the data written under its locks.
@@ -298,87 +298,87 @@ impl LockTable {
     }
 
     /// Whether an owner has locked something.
-    pub fn has_locked(&self, of: Lockable, owner: u64) -> bool {
+    pub fn has_locked(&self, target: Lockable, owner: u64) -> bool {
         let used = self.used.load(Ordering::Relaxed);
-        used && self.state().files.get(&of).is_some_and(|file| file.owners.contains_key(&owner))
+        used && self.state().files.get(&target).is_some_and(|file| file.owners.contains_key(&owner))
     }
 
     /// Whether a lock is held through this handle.
-    pub fn knows(&self, file: FileId, handle: u64) -> bool {
+    pub fn has_lock_through(&self, file: FileId, handle: u64) -> bool {
         if !self.used.load(Ordering::Relaxed) {
             return false;
         }
         let state = self.state();
         let locked = |file: &FileLocks| file.owners.values().any(|held| held.ranges.contains_key(&handle));
-        both(file).iter().any(|of| state.files.get(of).is_some_and(locked))
+        both_lock_kinds(file).iter().any(|target| state.files.get(target).is_some_and(locked))
     }
 
-    pub(super) fn step(&self, wanted: &LockRequest) -> Outcome<Step> {
+    pub(super) fn try_lock(&self, request: &LockRequest) -> Outcome<LockAttempt> {
         let mut state = self.state();
-        self.handles.check(wanted.of.file, wanted.handle)?;
-        if let Some(file) = state.files.get(&wanted.of) {
-            file.check_room(wanted.owner, |held| held.lock(wanted))?;
+        self.handles.check(request.target.file, request.handle)?;
+        if let Some(file) = state.files.get(&request.target) {
+            file.check_range_limit(request.owner, |held| held.lock(request))?;
         }
-        Ok(state.step(&self.journal, wanted))
+        Ok(state.try_lock(&self.journal, request))
     }
 
-    pub(super) fn gate(&self, of: Lockable) -> Arc<tokio::sync::Mutex<()>> {
-        self.state().file(&self.journal, of).gate.clone()
+    pub(super) fn claim_lock(&self, target: Lockable) -> Arc<tokio::sync::Mutex<()>> {
+        self.state().file(&self.journal, target).claim_lock.clone()
     }
 
     /// Stores the ranges that the masters have delegated, unless the lease has changed.
-    pub(super) fn claimed(&self, holder: ClientId, of: Lockable, ranges: LockRanges, wide: bool) {
+    pub(super) fn set_claimed(&self, holder: ClientId, target: Lockable, ranges: LockRanges, is_wide: bool) {
         let mut state = self.state();
         if state.lease.as_ref().is_some_and(|lease| lease.holder == holder) {
-            let file = state.file(&self.journal, of);
-            (file.claimed, file.wide, file.was_claimed) = (ranges, wide, true);
+            let file = state.file(&self.journal, target);
+            (file.claimed, file.is_wide, file.was_claimed) = (ranges, is_wide, true);
         }
     }
 
     /// Shrinks the claim to the locked ranges, and returns these for the masters. `None` if there is nothing
     /// to give back.
-    pub(super) fn keep(&self, of: Lockable, recalled: bool) -> Option<(ClientId, LockRanges)> {
+    pub(super) fn shrink_claim(&self, target: Lockable, recalled: bool) -> Option<(ClientId, LockRanges)> {
         let mut state = self.state();
         let holder = state.lease.as_ref()?.holder;
-        let file = state.files.get_mut(&of)?;
-        let needed = file.needed();
-        if file.wide && !recalled || needed == file.claimed {
+        let file = state.files.get_mut(&target)?;
+        let needed = file.locked_ranges();
+        if file.is_wide && !recalled || needed == file.claimed {
             return None;
         }
-        (file.claimed, file.wide) = (needed.clone(), false);
+        (file.claimed, file.is_wide) = (needed.clone(), false);
         Some((holder, needed))
     }
 
     /// Whether the claim has unlocked ranges that should be given back to the masters.
-    pub(super) fn has_more(&self, of: Lockable, recalled: bool) -> bool {
+    pub(super) fn has_excess_claim(&self, target: Lockable, recalled: bool) -> bool {
         let state = self.state();
-        let file = state.files.get(&of);
-        file.is_some_and(|file| (recalled || !file.wide) && file.needed() != file.claimed)
+        let file = state.files.get(&target);
+        file.is_some_and(|file| (recalled || !file.is_wide) && file.locked_ranges() != file.claimed)
     }
 
     /// Forgets a file without locks and claims.
-    pub(super) fn forget(&self, of: Lockable) {
+    pub(super) fn forget(&self, target: Lockable) {
         let mut state = self.state();
         let is_empty = |file: &FileLocks| {
-            file.owners.is_empty() && file.claimed.is_empty() && Arc::strong_count(&file.gate) == 1
+            file.owners.is_empty() && file.claimed.is_empty() && Arc::strong_count(&file.claim_lock) == 1
         };
-        if state.files.get(&of).is_some_and(is_empty) {
-            state.files.remove(&of);
+        if state.files.get(&target).is_some_and(is_empty) {
+            state.files.remove(&target);
         }
     }
 
-    pub(super) fn unlock(&self, of: Lockable, owner: u64, first: u64, last: u64) -> Outcome<()> {
+    pub(super) fn unlock(&self, target: Lockable, owner: u64, first: u64, last: u64) -> Outcome<()> {
         let mut state = self.state();
-        if let Some(file) = state.files.get(&of) {
-            file.check_room(owner, |held| held.unlock(first, last))?;
+        if let Some(file) = state.files.get(&target) {
+            file.check_range_limit(owner, |held| held.unlock(first, last))?;
         }
-        if let Some(file) = state.files.get_mut(&of)
+        if let Some(file) = state.files.get_mut(&target)
             && let Some(held) = file.owners.get_mut(&owner)
         {
             held.unlock(first, last);
             match held.ranges.is_empty() {
                 true => drop(file.owners.remove(&owner)),
-                false => held.save(&self.journal, of, owner),
+                false => held.save(&self.journal, target, owner),
             }
             file.used = Instant::now();
         }
@@ -389,11 +389,11 @@ impl LockTable {
     /// A handle was closed: releases all locks held through it, of both kinds.
     pub(super) fn unlock_handle(&self, file: FileId, handle: u64) {
         let mut state = self.state();
-        for of in both(file) {
-            if let Some(file) = state.files.get_mut(&of) {
+        for target in both_lock_kinds(file) {
+            if let Some(file) = state.files.get_mut(&target) {
                 file.owners.retain(|owner, held| {
                     if held.ranges.remove(&handle).is_some() && !held.ranges.is_empty() {
-                        held.save(&self.journal, of, *owner);
+                        held.save(&self.journal, target, *owner);
                     }
                     !held.ranges.is_empty()
                 });
@@ -425,25 +425,25 @@ impl LockTable {
         Some(Duration::from_nanos(lease.until.since(boot_time()).0))
     }
 
-    pub(super) fn renew(&self, holder: ClientId, asked: Time) {
+    pub(super) fn renew(&self, holder: ClientId, requested_at: Time) {
         let mut state = self.state();
         if let Some(lease) = state.lease.as_mut().filter(|lease| lease.holder == holder) {
-            lease.extend(asked + LEASE);
+            lease.extend(requested_at + LEASE);
         }
     }
 
     /// Claims that no program has used for this long.
-    pub(super) fn unused(&self, since: Duration) -> Vec<Lockable> {
+    pub(super) fn idle_claims(&self, since: Duration) -> Vec<Lockable> {
         let state = self.state();
         let unused = |file: &FileLocks| {
             file.owners.is_empty() && !file.claimed.is_empty() && file.used.elapsed() >= since
         };
-        let files = state.files.iter().filter(|(_, file)| unused(file)).map(|(of, _)| *of);
-        files.take(UNUSED_MAX).collect()
+        let files = state.files.iter().filter(|(_, file)| unused(file)).map(|(target, _)| *target);
+        files.take(RETURNED_CLAIMS_MAX).collect()
     }
 }
 
-pub(super) fn both(file: FileId) -> [Lockable; 2] {
+pub(super) fn both_lock_kinds(file: FileId) -> [Lockable; 2] {
     [Lockable { file, flock: false }, Lockable { file, flock: true }]
 }
 
@@ -455,9 +455,9 @@ mod tests {
 
     const FILE: Lockable = Lockable { file: FileId(7), flock: false };
 
-    fn wanted(owner: u64, first: u64, last: u64, exclusive: bool) -> LockRequest {
+    fn request(owner: u64, first: u64, last: u64, exclusive: bool) -> LockRequest {
         LockRequest {
-            of: FILE,
+            target: FILE,
             range: LockRange { first, last, exclusive },
             owner,
             handle: owner * 10,
@@ -493,47 +493,48 @@ mod tests {
         locks.mark_used();
         locks.begin_lease(ClientId(1), boot_time() + Span::from_ms(60_000));
         let all = [LockRange::ALL].into_iter().collect();
-        locks.claimed(ClientId(1), FILE, all, true);
-        assert!(matches!(locks.step(&wanted(1, 0, 9, true)).unwrap(), Step::Locked));
+        locks.set_claimed(ClientId(1), FILE, all, true);
+        assert!(matches!(locks.try_lock(&request(1, 0, 9, true)).unwrap(), LockAttempt::Locked));
         locks
     }
 
     #[test]
     fn programs_of_one_machine_exclude_each_other() {
         let locks = locks();
-        let is_locked = |wanted: LockRequest| matches!(locks.step(&wanted).unwrap(), Step::Locked);
-        assert!(!is_locked(wanted(2, 5, 15, false)));
-        assert!(is_locked(wanted(2, 10, 15, false)) && is_locked(wanted(3, 12, 20, false)));
-        assert!(is_locked(wanted(1, 0, 9, false)), "a weaker lock replaces its own");
-        assert!(is_locked(wanted(2, 5, 15, false)));
+        let is_locked =
+            |request: LockRequest| matches!(locks.try_lock(&request).unwrap(), LockAttempt::Locked);
+        assert!(!is_locked(request(2, 5, 15, false)));
+        assert!(is_locked(request(2, 10, 15, false)) && is_locked(request(3, 12, 20, false)));
+        assert!(is_locked(request(1, 0, 9, false)), "a weaker lock replaces its own");
+        assert!(is_locked(request(2, 5, 15, false)));
         locks.unlock(FILE, 2, 0, u64::MAX).unwrap();
-        assert!(is_locked(wanted(1, 0, 11, true)));
-        assert!(!locks.has_more(FILE, false), "no other mount has requested the rest");
+        assert!(is_locked(request(1, 0, 11, true)));
+        assert!(!locks.has_excess_claim(FILE, false), "no other mount has requested the rest");
 
-        assert!(locks.unused(Duration::ZERO).is_empty());
+        assert!(locks.idle_claims(Duration::ZERO).is_empty());
 
         // A recall returns what is not locked.
-        let (_, kept) = locks.keep(FILE, true).expect("there is more than is needed");
+        let (_, kept) = locks.shrink_claim(FILE, true).expect("there is more than is needed");
         let needed: Vec<LockRange> =
-            [wanted(1, 0, 11, true), wanted(3, 12, 20, false)].map(|w| w.range).into();
+            [request(1, 0, 11, true), request(3, 12, 20, false)].map(|w| w.range).into();
         assert_eq!(kept.iter().copied().collect::<Vec<_>>(), needed);
-        assert!(matches!(locks.step(&wanted(2, 30, 31, false)).unwrap(), Step::Unclaimed));
-        assert!(!locks.has_more(FILE, true));
+        assert!(matches!(locks.try_lock(&request(2, 30, 31, false)).unwrap(), LockAttempt::Unclaimed));
+        assert!(!locks.has_excess_claim(FILE, true));
         locks.unlock_handle(FILE.file, 30);
-        assert!(locks.has_more(FILE, false), "after a recall, unlocked ranges are returned at once");
+        assert!(locks.has_excess_claim(FILE, false), "after a recall, unlocked ranges are returned at once");
     }
 
     #[test]
     fn a_handle_that_lost_its_lock_fails_until_it_is_closed() {
         let locks = locks();
-        assert!(!is_lost(&locks, 10) && locks.knows(FILE.file, 10));
+        assert!(!is_lost(&locks, 10) && locks.has_lock_through(FILE.file, 10));
         locks.state.lock().lease.as_mut().unwrap().until = boot_time();
         assert!(is_lost(&locks, 10) && !is_lost(&locks, 20), "the lease is over");
-        assert!(locks.step(&wanted(1, 0, 9, true)).is_err());
-        assert!(matches!(locks.step(&wanted(2, 0, 9, true)).unwrap(), Step::Unclaimed));
-        locks.claimed(ClientId(1), FILE, [LockRange::ALL].into_iter().collect(), true);
-        let late = locks.step(&wanted(2, 0, 9, true)).unwrap();
-        assert!(matches!(late, Step::Unclaimed), "the answer belongs to the lease that is over");
+        assert!(locks.try_lock(&request(1, 0, 9, true)).is_err());
+        assert!(matches!(locks.try_lock(&request(2, 0, 9, true)).unwrap(), LockAttempt::Unclaimed));
+        locks.set_claimed(ClientId(1), FILE, [LockRange::ALL].into_iter().collect(), true);
+        let late = locks.try_lock(&request(2, 0, 9, true)).unwrap();
+        assert!(matches!(late, LockAttempt::Unclaimed), "the answer belongs to the lease that is over");
         assert!(is_lost(&resumed(&locks.journal).0, 10), "also for the next worker");
     }
 
@@ -541,11 +542,11 @@ mod tests {
     fn a_late_release_leaves_the_locks_of_a_new_file_that_has_the_same_owner() {
         let locks = locks();
         let conflict = |locks: &LockTable, at| {
-            locks.conflict(&wanted(3, at, at, true)).flatten().map(|(range, _)| range)
+            locks.conflict(&request(3, at, at, true)).flatten().map(|(range, _)| range)
         };
-        let new = LockRequest { handle: 20, ..wanted(1, 5, 14, true) };
-        assert!(matches!(locks.step(&new).unwrap(), Step::Locked));
-        assert_eq!(conflict(&locks, 7), Some(wanted(1, 0, 14, true).range));
+        let new = LockRequest { handle: 20, ..request(1, 5, 14, true) };
+        assert!(matches!(locks.try_lock(&new).unwrap(), LockAttempt::Locked));
+        assert_eq!(conflict(&locks, 7), Some(request(1, 0, 14, true).range));
         for locks in [&resumed(&locks.journal).0, &locks] {
             locks.unlock_handle(FILE.file, 10);
             assert_eq!((conflict(locks, 4), conflict(locks, 7)), (None, Some(new.range)));
@@ -555,16 +556,19 @@ mod tests {
     #[test]
     fn the_next_worker_has_the_locks_until_the_lease_ends() {
         let locks = locks();
-        let is_locked = |locks: &LockTable, wanted| matches!(locks.step(&wanted).unwrap(), Step::Locked);
-        assert!(is_locked(&locks, wanted(2, 20, 29, false)) && is_locked(&locks, wanted(3, 40, 49, true)));
+        let is_locked =
+            |locks: &LockTable, request| matches!(locks.try_lock(&request).unwrap(), LockAttempt::Locked);
+        assert!(is_locked(&locks, request(2, 20, 29, false)) && is_locked(&locks, request(3, 40, 49, true)));
         locks.unlock(FILE, 1, 3, 5).unwrap();
         locks.unlock_handle(FILE.file, 30);
         let (next, kept) = resumed(&locks.journal);
-        let needed = [wanted(1, 0, 2, true), wanted(1, 6, 9, true), wanted(2, 20, 29, false)];
-        assert_eq!(kept, [needed.iter().map(|wanted| wanted.range).collect()]);
-        assert_eq!(next.conflict(&wanted(2, 7, 7, false)), Some(Some((needed[1].range, 1))));
-        assert!(is_locked(&next, wanted(3, 20, 21, false)) && !is_locked(&next, wanted(3, 40, 49, true)));
-        assert!(next.holder() == Some(ClientId(1)) && next.knows(FILE.file, 10) && !is_lost(&next, 10));
+        let needed = [request(1, 0, 2, true), request(1, 6, 9, true), request(2, 20, 29, false)];
+        assert_eq!(kept, [needed.iter().map(|request| request.range).collect()]);
+        assert_eq!(next.conflict(&request(2, 7, 7, false)), Some(Some((needed[1].range, 1))));
+        assert!(is_locked(&next, request(3, 20, 21, false)) && !is_locked(&next, request(3, 40, 49, true)));
+        assert!(
+            next.holder() == Some(ClientId(1)) && next.has_lock_through(FILE.file, 10) && !is_lost(&next, 10)
+        );
 
         next.state().lease = Some(Lease::new(&next.journal, ClientId(1), boot_time()));
         assert!(is_lost(&resumed(&next.journal).0, 10), "the lease is over");
@@ -575,14 +579,14 @@ mod tests {
     #[test]
     fn a_file_has_no_more_ranges_than_the_masters_take() {
         let locks = locks();
-        let lock = |owner, n: u64| locks.step(&wanted(owner, n * 20, n * 20 + 9, false)).map(drop);
+        let lock = |owner, n: u64| locks.try_lock(&request(owner, n * 20, n * 20 + 9, false)).map(drop);
         (1..CLAIM_RANGES_MAX as u64).for_each(|n| lock(1, n).unwrap());
         assert_eq!(lock(2, 5000), Err(Errno::ENOLCK));
         assert_eq!(locks.unlock(FILE, 1, 24, 25), Err(Errno::ENOLCK), "it would split a range");
         assert_eq!(lock(2, 7), Ok(()), "the range is locked already");
         locks.unlock(FILE, 1, 20, 29).unwrap();
         assert_eq!(lock(2, 5000), Ok(()));
-        assert_eq!(locks.keep(FILE, true).unwrap().1.len(), CLAIM_RANGES_MAX);
+        assert_eq!(locks.shrink_claim(FILE, true).unwrap().1.len(), CLAIM_RANGES_MAX);
     }
 
     #[test]

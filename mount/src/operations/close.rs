@@ -22,8 +22,8 @@ impl Mount {
     ) -> Option<impl Future<Output = Outcome<()>> + Send + use<>> {
         // Checked before anything is sent: if locks were lost, this discards what was written under them.
         let checked = self.check_handle(id, handle);
-        let of = Lockable { file: id, flock: false };
-        let locked = self.locks.table().has_locked(of, owner);
+        let target = Lockable { file: id, flock: false };
+        let locked = self.locks.table().has_locked(target, owner);
         // `close` need not repeat errors that `fsync` has returned. Read-only handles get no write errors.
         let known =
             if is_writer(handle) { self.handles.known_errors(id, handle.0) } else { KnownErrors::ALL };
@@ -36,7 +36,7 @@ impl Mount {
             // A close releases all `fcntl` locks of its process on the file, whichever handle they were
             // requested through.
             let unlocked = match locked {
-                true => mount.locks.unlock(of, owner, 0, u64::MAX).await,
+                true => mount.locks.unlock(target, owner, 0, u64::MAX).await,
                 false => Ok(()),
             };
             flushed.and(unlocked)
@@ -54,7 +54,7 @@ impl Mount {
         if !self.handles.contains(id, handle.0) {
             return None;
         }
-        let has_locks = || self.locks.table().knows(id, handle.0);
+        let has_locks = || self.locks.table().has_lock_through(id, handle.0);
         let is_delayed = !has_locks() && self.pending.has_unsent_name(id);
         let is_done = match is_delayed {
             true => !self.pending.is_written_since_close(id) || self.try_close_delayed(id),
@@ -86,7 +86,7 @@ impl Mount {
     pub async fn fsync(&self, id: FileId, handle: FileHandle) -> Outcome<()> {
         self.sync(id, handle).await?;
         self.pending.flush_all().await?;
-        self.settle_synced(id).await;
+        self.lower_mark_after_sync(id).await;
         Ok(())
     }
 
@@ -149,7 +149,7 @@ impl Mount {
             Err(client::Error::Refused(_)) if known == KnownErrors::ALL => {}
             reported => reported?,
         }
-        self.settle(id);
+        self.lower_mark(id);
         match self.cache {
             Cache::Strict => self.client.send_reports().await.map_err(Errno::from),
             Cache::CloseToOpen => Ok(()),

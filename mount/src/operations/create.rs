@@ -1,7 +1,7 @@
 //! Creation of files that programs open with `O_CREAT` and that the kernel has not found in its lookup.
 
 use crate::Cache;
-use crate::kernel::{CallingProcess, EntryName, Errno, Outcome, while_wanted};
+use crate::kernel::{CallingProcess, EntryName, Errno, Outcome, unless_killed};
 use crate::operations::{Mount, path_of};
 use crate::pending::Name;
 use client::{Attr, Error, ExactStat, Owner, Unsaved};
@@ -13,12 +13,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How long a creation is repeated if other programs keep creating and deleting the same file.
-const DELETED_WAIT: Duration = Duration::from_millis(200);
+const CONTENDED_CREATE_TIMEOUT: Duration = Duration::from_millis(200);
 /// Interval between attempts to create such a contended file.
-const AGAIN: Duration = Duration::from_millis(1);
+const RETRY_DELAY: Duration = Duration::from_millis(1);
 
 /// Two attempts of a thread within this time count as one system call.
-const ONE_CALL: Duration = Duration::from_secs(1);
+const SAME_SYSCALL_WITHIN: Duration = Duration::from_secs(1);
 /// Maximum number of remembered threads. With more, all are forgotten.
 const THREADS_MAX: usize = 1024;
 
@@ -31,7 +31,7 @@ impl CreateRetries {
     /// once per system call.
     fn gets_estale(&self, thread: u32, now: Instant) -> bool {
         let mut threads = self.0.lock();
-        if threads.remove(&thread).is_some_and(|at| now.duration_since(at) < ONE_CALL) {
+        if threads.remove(&thread).is_some_and(|at| now.duration_since(at) < SAME_SYSCALL_WITHIN) {
             return false;
         }
         if threads.len() >= THREADS_MAX {
@@ -42,7 +42,7 @@ impl CreateRetries {
     }
 
     /// Forgets a thread's `ESTALE` once it opens the existing file.
-    pub fn opened(&self, thread: u32) {
+    pub fn on_opened(&self, thread: u32) {
         let mut threads = self.0.lock();
         if !threads.is_empty() {
             threads.remove(&thread);
@@ -67,7 +67,7 @@ impl Mount {
     ) -> Outcome<Attr> {
         let (mount, unused, name) = (self.clone(), self.clone(), place.clone());
         let delayed = async move {
-            let with_chunk = mount.handles.expects_bytes();
+            let with_chunk = mount.handles.expects_data();
             let seen = match mount.pending.try_create_delayed(&name, mode, owner, with_chunk).await {
                 // Another client has created the file since the kernel's lookup.
                 Err(Errno::EEXIST) if !exclusive => None,
@@ -115,13 +115,13 @@ impl Mount {
         if is_there(&made) && !self.create_retries.gets_estale(thread, Instant::now()) {
             // The kernel would not retry after a second `ESTALE`, so retry here: other programs keep creating
             // and deleting the file.
-            let until = Instant::now() + DELETED_WAIT;
+            let until = Instant::now() + CONTENDED_CREATE_TIMEOUT;
             while is_there(&made) && Instant::now() < until {
-                tokio::time::sleep(AGAIN).await;
+                tokio::time::sleep(RETRY_DELAY).await;
                 made = self.make_empty(&path, mode, owner).await;
             }
         }
-        self.pending.check_outcome(place.0, &made);
+        self.pending.avoid_delegation_if_unknown(place.0, &made);
         if is_there(&made)
             && let Err(error) = &made
         {
@@ -135,12 +135,12 @@ impl Mount {
 
     /// Creates an empty file, together with its first chunk if it will probably get data soon.
     async fn make_empty(&self, path: &[u8], mode: u32, owner: Owner) -> client::Result<ExactStat> {
-        let chunk = self.handles.expects_bytes();
-        let made = while_wanted(self.client.make_file(path.to_vec(), mode, owner, chunk)).await;
+        let chunk = self.handles.expects_data();
+        let made = unless_killed(self.client.make_file(path.to_vec(), mode, owner, chunk)).await;
         match chunk && is_refused(&made, &[Code::NoServers, Code::QuotaExceeded]) {
             // An empty file needs no space. The first write requests a chunk, and fails if there is no space
             // for it.
-            true => while_wanted(self.client.make_file(path.to_vec(), mode, owner, false)).await,
+            true => unless_killed(self.client.make_file(path.to_vec(), mode, owner, false)).await,
             false => made,
         }
     }
@@ -156,8 +156,8 @@ mod tests {
         assert!(threads.gets_estale(1, now) && threads.gets_estale(2, now));
         assert!(!threads.gets_estale(1, now), "the file was deleted and created again meanwhile");
         assert!(threads.gets_estale(1, now), "that is another call");
-        threads.opened(1);
-        assert!(threads.gets_estale(1, now) && threads.gets_estale(1, now + ONE_CALL));
+        threads.on_opened(1);
+        assert!(threads.gets_estale(1, now) && threads.gets_estale(1, now + SAME_SYSCALL_WITHIN));
         (0..2 * THREADS_MAX as u32).for_each(|thread| _ = threads.gets_estale(thread, now));
         assert!(threads.0.lock().len() <= THREADS_MAX);
     }

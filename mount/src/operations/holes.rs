@@ -26,7 +26,7 @@ impl Mount {
                 return Ok(found);
             }
             let (at, len) = (start as i64, (end - start) as i64);
-            self.view.drop_pages(id, at, len).await;
+            self.view.invalidate_pages(id, at, len).await;
             written_back = end;
         }
     }

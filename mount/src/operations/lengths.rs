@@ -14,56 +14,60 @@ use std::time::Duration;
 
 /// Timeout for reading the last byte of a file that has grown remotely, so that `open` works even if the
 /// stores are unreachable.
-const BYTE_WAIT: Duration = Duration::from_secs(1);
+const LAST_BYTE_TIMEOUT: Duration = Duration::from_secs(1);
 /// With `--strict`, files in the page cache are revalidated at this interval.
-const WATCH_EVERY: Duration = Duration::from_millis(500);
+const REVALIDATE_EVERY: Duration = Duration::from_millis(500);
 
 impl Mount {
     /// Refetches a file's state until its view accepts the length, for `open` or a lock. Also returns when
     /// that state was requested. `seen` was requested at `began`.
-    pub(super) async fn settled_stat(&self, began: Time, mut seen: ExactStat) -> Outcome<(ExactStat, Time)> {
-        let mut asked = began;
-        while !self.view.learn(began, &seen.attr, Age::Fresh(asked)) {
-            asked = boot_time();
+    pub(super) async fn consistent_stat(
+        &self,
+        began: Time,
+        mut seen: ExactStat,
+    ) -> Outcome<(ExactStat, Time)> {
+        let mut requested_at = began;
+        while !self.view.record_length(began, &seen.attr, Age::Fresh(requested_at)) {
+            requested_at = boot_time();
             seen = self.stat_with_layout(seen.attr.file).await?;
         }
-        Ok((seen, asked))
+        Ok((seen, requested_at))
     }
 
     /// Brings the kernel's cached length of a file up to date, before it gets these attributes.
-    pub(super) async fn show_length(&self, stat: &KernelAttr, wants_length: impl Future<Output = bool>) {
+    pub(super) async fn refresh_length(&self, stat: &KernelAttr, wants_length: impl Future<Output = bool>) {
         let (file, found) = (stat.attr.file, measured(&stat.attr, stat.age));
         let need = self.view.inodes().view(file, |view| view.needs_showing(&found));
         if need == Some(ShowingNeed::Yes) || need == Some(ShowingNeed::IfLengthIsWanted) && wants_length.await
         {
-            self.show(file, Showing::of_length(), false).await;
+            self.refresh(file, Showing::of_length(), false).await;
         }
     }
 
     /// Refreshes the kernel's cache, so that programs see this state of an open file or a later one. With
     /// `adds_writer`, then registers a writable handle.
-    pub(super) async fn show_version(&self, seen: &ExactStat, asked: Time, adds_writer: bool) {
+    pub(super) async fn refresh_version(&self, seen: &ExactStat, requested_at: Time, adds_writer: bool) {
         let version =
             seen.version().map(|times| Version { times, length: seen.attr.length, serial: seen.serial });
-        let showing = Showing::of_version(measured(&seen.attr, Age::Fresh(asked)), version);
-        self.show(seen.attr.file, showing, adds_writer).await;
+        let showing = Showing::of_version(measured(&seen.attr, Age::Fresh(requested_at)), version);
+        self.refresh(seen.attr.file, showing, adds_writer).await;
     }
 
-    async fn show(&self, file: FileId, mut showing: Showing, adds_writer: bool) {
-        let Some(turn) = self.view.inodes().turn(file) else { return };
-        let _turn = turn.lock().await;
+    async fn refresh(&self, file: FileId, mut showing: Showing, adds_writer: bool) {
+        let Some(lock) = self.view.inodes().refresh_lock(file) else { return };
+        let _guard = lock.lock().await;
         let mut byte = 0;
         while let Some(action) =
             self.view.inodes().view(file, |view| view.advance(boot_time(), &mut showing)).flatten()
         {
             match action {
-                Action::DropPages => self.view.drop_pages(file, 0, 0).await,
+                Action::DropPages => self.view.invalidate_pages(file, 0, 0).await,
                 Action::ReadByte(offset) => match self.byte_at(file, offset).await {
                     Some(found) => byte = found,
                     None => showing.lacks_byte(),
                 },
                 Action::StoreByte(offset) => self.view.store_byte(file, offset, byte).await,
-                Action::DropAttributes => self.view.drop_attr_of_open(file),
+                Action::DropAttributes => self.view.invalidate_open_attr(file),
             }
         }
         if adds_writer {
@@ -73,32 +77,33 @@ impl Mount {
 
     async fn byte_at(&self, file: FileId, offset: u64) -> Option<u8> {
         let open = self.handles.get(file)?;
-        let parts = tokio::time::timeout(BYTE_WAIT, open.read(offset, 1)).await.ok()?.ok()?;
+        let parts = tokio::time::timeout(LAST_BYTE_TIMEOUT, open.read(offset, 1)).await.ok()?.ok()?;
         parts.iter().find_map(|part| part.first().copied())
     }
 
     /// Revalidates an open file, so that programs see remote changes, as they must after taking a lock.
-    pub(super) async fn catch_up(&self, file: FileId) -> Outcome<()> {
+    pub(super) async fn revalidate(&self, file: FileId) -> Outcome<()> {
         if self.handles.get(file).is_none() {
             return Ok(());
         }
         self.handles.early_reads().forget(file);
         let began = boot_time();
-        let (seen, asked) = self.settled_stat(began, self.stat_with_layout(file).await?).await?;
-        self.show_version(&seen, asked, false).await;
+        let (seen, requested_at) = self.consistent_stat(began, self.stat_with_layout(file).await?).await?;
+        self.refresh_version(&seen, requested_at, false).await;
         Ok(())
     }
 
     /// Revalidates cached files periodically, for `--strict`. Even in that mode, `sendfile`, `splice` and
     /// `mmap` use the page cache without sending requests.
-    pub async fn watch_paged_files(self: Arc<Self>) {
+    pub async fn revalidate_cached_files(self: Arc<Self>) {
         loop {
-            tokio::time::sleep(WATCH_EVERY).await;
+            tokio::time::sleep(REVALIDATE_EVERY).await;
             let is_paged =
                 |file: &FileId| self.view.inodes().view(*file, |view| view.has_had_pages()) == Some(true);
-            let looks = self.handles.files().into_iter().filter(is_paged).map(|file| self.catch_up(file));
+            let revalidations =
+                self.handles.files().into_iter().filter(is_paged).map(|file| self.revalidate(file));
             // Errors are ignored, since the next round retries.
-            join_all(looks).await;
+            join_all(revalidations).await;
         }
     }
 }

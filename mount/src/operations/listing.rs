@@ -5,7 +5,7 @@ use crate::directories::Listing;
 use crate::kernel::Outcome;
 use crate::kernel::attr::KernelAttr;
 use crate::operations::Mount;
-use crate::view::replies::Listed;
+use crate::view::replies::ListedEntry;
 use client::file_view::Age;
 use client::{DirEntry, boot_time};
 use common::FileId;
@@ -20,8 +20,13 @@ const LENGTHS_WAIT: Duration = Duration::from_millis(200);
 
 impl Mount {
     /// Entries of a directory from a position on, and the attributes of each.
-    pub async fn entries(&self, directory: FileId, listing: &Listing, position: u64) -> Outcome<Vec<Listed>> {
-        let (asked, since) = (Instant::now(), boot_time());
+    pub async fn entries(
+        &self,
+        directory: FileId,
+        listing: &Listing,
+        position: u64,
+    ) -> Outcome<Vec<ListedEntry>> {
+        let (requested_at, since) = (Instant::now(), boot_time());
         let entries = match self.pending.is_being_removed(directory) {
             true => listing.entries_as_listed(position).await?,
             false => listing.entries(position).await?,
@@ -29,18 +34,18 @@ impl Mount {
         let until = tokio::time::Instant::now() + LENGTHS_WAIT;
         let listed = |(next, found, is_current): (u64, DirEntry, bool)| async move {
             let stat = match is_current {
-                true => self.entry(directory, &found, asked, until).await,
+                true => self.entry(directory, &found, requested_at, until).await,
                 false => KernelAttr::inexact(found.known.attr),
             };
-            Listed { next, name: found.name, stat, is_current }
+            ListedEntry { next, name: found.name, stat, is_current }
         };
         let listed: Vec<_> = entries.into_iter().map(listed).collect();
-        let listed: Vec<Listed> = stream::iter(listed).buffered(LENGTHS_AT_ONCE).collect().await;
+        let listed: Vec<ListedEntry> = stream::iter(listed).buffered(LENGTHS_AT_ONCE).collect().await;
         let has_names = self.pending.is_delegated(directory, since);
-        let checked = |listed: Listed| {
+        let checked = |listed: ListedEntry| {
             let was_delegated = has_names && self.pending.is_delegated(listed.stat.attr.file, since);
             let age = if listed.stat.is_exact { Age::Fresh(since) } else { Age::Unknown };
-            Listed { stat: listed.stat.aged(age).read_under(was_delegated), ..listed }
+            ListedEntry { stat: listed.stat.with_age(age).with_delegation(was_delegated), ..listed }
         };
         Ok(listed.into_iter().map(checked).collect())
     }
@@ -50,16 +55,16 @@ impl Mount {
         &self,
         directory: FileId,
         found: &DirEntry,
-        asked: Instant,
+        requested_at: Instant,
         until: tokio::time::Instant,
     ) -> KernelAttr {
         let attr = found.known.attr.clone();
         let is_open = self.handles.get(attr.file).is_some();
         if (attr.open.is_none() || is_open || self.cache != Cache::Strict)
-            && let Ok(Ok(seen)) = timeout_at(until, self.exact_stat(found.known.clone(), asked)).await
+            && let Ok(Ok(seen)) = timeout_at(until, self.exact_stat(found.known.clone(), requested_at)).await
         {
             let place = (directory, found.name.clone());
-            self.view.moved_names().record(&seen.attr, place, None);
+            self.view.recent_names().record(&seen.attr, place, None);
             return seen.into();
         }
         KernelAttr::inexact(attr)

@@ -8,14 +8,14 @@ use common::LockRange;
 impl Mount {
     pub async fn lock(&self, wanted: LockRequest) -> Outcome<()> {
         // Send deferred attributes now: the next holder of the lock must see all changes made under it.
-        self.pending.send_deferred(wanted.of.file).await;
+        self.pending.send_deferred(wanted.target.file).await;
         // Flush write-behind: the masters must know the file, and its name must be the same for other
         // clients.
         match wanted.range.exclusive {
             true => self.pending.flush_all().await?,
             false => self.flush_for_reader().await?,
         }
-        self.locks.lock(wanted, &|| Box::pin(self.catch_up(wanted.of.file))).await
+        self.locks.lock(wanted, &|| Box::pin(self.revalidate(wanted.target.file))).await
     }
 
     /// A lock that conflicts with the wanted one, and its process if that is on this machine.

@@ -1,7 +1,7 @@
 //! Looks up names and attributes for the kernel.
 
 use crate::Cache;
-use crate::kernel::attr::{KernelAttr, written_at};
+use crate::kernel::attr::{KernelAttr, apply_write_time};
 use crate::kernel::{EntryName, Errno, Outcome};
 use crate::operations::{Mount, path_of};
 use crate::view::replies::EntryRequest;
@@ -19,9 +19,9 @@ impl Mount {
     /// The current attributes of an inode. For a file that is open here, they include what only this mount
     /// knows.
     pub(super) async fn stat_with_layout(&self, id: FileId) -> Outcome<ExactStat> {
-        let asked = Instant::now();
+        let requested_at = Instant::now();
         let known = self.client.look_up_inode(id).await?;
-        self.exact_stat(known, asked).await
+        self.exact_stat(known, requested_at).await
     }
 
     pub(super) async fn stat(&self, id: FileId) -> Outcome<Attr> {
@@ -36,21 +36,21 @@ impl Mount {
         wants_length: impl Future<Output = bool>,
     ) -> Outcome<KernelAttr> {
         let began = boot_time();
-        let mut stat = self.measure(id, self.cache != Cache::Strict).await?;
-        while !self.view.learn(began, &stat.attr, stat.age) {
-            stat = self.measure(id, false).await?;
+        let mut stat = self.fetch_attr(id, self.cache != Cache::Strict).await?;
+        while !self.view.record_length(began, &stat.attr, stat.age) {
+            stat = self.fetch_attr(id, false).await?;
         }
-        self.show_length(&stat, wants_length).await;
+        self.refresh_length(&stat, wants_length).await;
         Ok(stat)
     }
 
-    async fn measure(&self, id: FileId, may_be_recent: bool) -> Outcome<KernelAttr> {
+    async fn fetch_attr(&self, id: FileId, may_be_recent: bool) -> Outcome<KernelAttr> {
         let began = boot_time();
         if let Some(attr) = self.pending.delegated_attr(id).await? {
-            return Ok(KernelAttr::exact(attr, 0).aged(Age::Fresh(began)));
+            return Ok(KernelAttr::exact(attr, 0).with_age(Age::Fresh(began)));
         }
         self.pending.flush_inode(id).await?;
-        let (asked, since) = (Instant::now(), boot_time());
+        let (requested_at, since) = (Instant::now(), boot_time());
         let mut known = self.client.look_up_inode(id).await?;
         let mut age = Age::Fresh(since);
         if may_be_recent && !self.handles.is_written(id) {
@@ -60,9 +60,9 @@ impl Mount {
             new.add_recent_length(&mut known).await;
             age = Age::Recent(since);
         }
-        Ok(KernelAttr::from(self.exact_stat(known, asked).await?)
-            .aged(age)
-            .read_under(self.pending.is_delegated(id, since)))
+        Ok(KernelAttr::from(self.exact_stat(known, requested_at).await?)
+            .with_age(age)
+            .with_delegation(self.pending.is_delegated(id, since)))
     }
 
     /// The attributes of an inode for a thread, if they are cached. The name cache cannot supply those of a
@@ -71,7 +71,7 @@ impl Mount {
         // The length of a file to which a program here writes changes all the time.
         let is_current =
             |stat: &KernelAttr| !self.handles.is_written(id) && self.view.has_kernel_length(&stat.attr);
-        self.view.repeated_getattr().next(thread, Some(id)).filter(is_current).or_else(|| {
+        self.view.repeated_getattr().take(thread, Some(id)).filter(is_current).or_else(|| {
             let (attr, read_ns) = self.client.known_attr(id).filter(|_| !self.pending.has_write_behind())?;
             (attr.kind != FileKind::File).then_some(KernelAttr::exact(attr, read_ns))
         })
@@ -79,25 +79,29 @@ impl Mount {
 
     /// The result of a lookup, if the client's cache has it.
     pub fn known_name(&self, request: &EntryRequest) -> Option<Outcome<KernelAttr>> {
-        let (place, thread, moved_names) = (&request.place, request.thread, self.view.moved_names());
+        let (place, thread, recent_names) = (&request.place, request.thread, self.view.recent_names());
         let found = self.client.known_name(place.0, &place.1).filter(|_| !self.pending.has_write_behind())?;
         let Some((attr, read_ns)) = found else {
-            moved_names.found_nothing(thread);
+            recent_names.on_failed_lookup(thread);
             return Some(Err(Errno::ENOENT));
         };
-        let is_plain = attr.kind != FileKind::File && !moved_names.is_suspicious(&attr, place, thread);
+        let is_plain =
+            attr.kind != FileKind::File && !recent_names.may_race_with_rename(&attr, place, thread);
         is_plain.then(|| {
-            moved_names.record(&attr, place.clone(), Some(thread));
+            recent_names.record(&attr, place.clone(), Some(thread));
             Ok(KernelAttr::exact(attr, read_ns))
         })
     }
 
     /// Looks a name up for a thread of a program.
-    pub async fn lookup(&self, EntryRequest { place, thread, asked }: EntryRequest) -> Outcome<KernelAttr> {
+    pub async fn lookup(
+        &self,
+        EntryRequest { place, thread, requested_at }: EntryRequest,
+    ) -> Outcome<KernelAttr> {
         let found = self.look_up_name(&place, thread).await;
         match &found {
-            Ok(stat) => self.view.reached(place, &stat.attr, thread, asked).await?,
-            Err(_) => self.view.moved_names().found_nothing(thread),
+            Ok(stat) => self.view.check_rename_race(place, &stat.attr, thread, requested_at).await?,
+            Err(_) => self.view.recent_names().on_failed_lookup(thread),
         }
         found
     }
@@ -108,11 +112,11 @@ impl Mount {
         if self.pending.has_write_behind()
             && let Some(stat) = self.try_look_up_delegated(place, thread).await?
         {
-            return Ok(if stat.is_exact { stat.aged(Age::Fresh(began)) } else { stat });
+            return Ok(if stat.is_exact { stat.with_age(Age::Fresh(began)) } else { stat });
         }
-        let asked = Instant::now();
+        let requested_at = Instant::now();
         let known = self.client.look_up(directory, name).await?;
-        let (known, asked) = self.with_own_attrs(known, asked).await?;
+        let (known, requested_at) = self.with_own_attrs(known, requested_at).await?;
         // The kernel holds the lock of the directory, which can block other clients' changes. So this does not wait long
         // for chunkservers: the kernel asks again for attributes that it needs.
         let (attr, mut known) = (known.attr.clone(), known);
@@ -121,7 +125,7 @@ impl Mount {
             if may_be_recent {
                 self.client.add_recent_length(&mut known);
             }
-            self.exact_stat(known, asked).await
+            self.exact_stat(known, requested_at).await
         };
         let Ok(seen) = tokio::time::timeout(LENGTH_WAIT, exact).await else {
             return Ok(KernelAttr::inexact(attr));
@@ -130,7 +134,11 @@ impl Mount {
         if seen.attr.kind == FileKind::Directory {
             self.pending.on_directory_found(&seen.attr, directory);
         }
-        Ok(KernelAttr::from(seen).aged(if may_be_recent { Age::Recent(began) } else { Age::Fresh(began) }))
+        Ok(KernelAttr::from(seen).with_age(if may_be_recent {
+            Age::Recent(began)
+        } else {
+            Age::Fresh(began)
+        }))
     }
 
     /// Looks a name up in a delegated directory. Returns `None` if the masters have to do it.
@@ -144,7 +152,7 @@ impl Mount {
                 // not replace newer ones in the kernel, which would invalidate its pages.
                 let listed = self.pending.listed_attr(inode);
                 let is_new = |attr: &Attr| {
-                    !self.view.moved_names().has_newer(attr) && self.handles.get(inode).is_none()
+                    !self.view.recent_names().has_newer(attr) && self.handles.get(inode).is_none()
                 };
                 if let Some(attr) = listed.filter(is_new) {
                     return Ok(Some(KernelAttr::inexact(attr)));
@@ -153,7 +161,7 @@ impl Mount {
                 match self.stat(inode).await {
                     Ok(attr) if attr.links > 0 => {
                         let was_delegated = self.pending.is_delegated(inode, since);
-                        return Ok(Some(KernelAttr::exact(attr, 0).read_under(was_delegated)));
+                        return Ok(Some(KernelAttr::exact(attr, 0).with_delegation(was_delegated)));
                     }
                     // The delegation was returned meanwhile, and another client has removed or replaced the name.
                     Ok(_) | Err(Errno::ESTALE) => {}
@@ -174,44 +182,52 @@ impl Mount {
         Ok(self.client.lookup(&inode_path(id)).await?.target)
     }
 
-    /// Repeats a lookup, sent at `asked`, if its reply may lack attributes that this mount has deferred.
-    async fn with_own_attrs(&self, known: CachedStat, asked: Instant) -> Outcome<(CachedStat, Instant)> {
+    /// Repeats a lookup, sent at `requested_at`, if its reply may lack attributes that this mount has deferred.
+    async fn with_own_attrs(
+        &self,
+        known: CachedStat,
+        requested_at: Instant,
+    ) -> Outcome<(CachedStat, Instant)> {
         let file = known.attr.file;
-        if !self.pending.new_files().is_newer(file, asked) {
-            return Ok((known, asked));
+        if !self.pending.new_files().is_newer(file, requested_at) {
+            return Ok((known, requested_at));
         }
         self.pending.send_deferred(file).await;
-        let asked = Instant::now();
-        Ok((self.client.lookup_with_chunk(&inode_path(file)).await?, asked))
+        let requested_at = Instant::now();
+        Ok((self.client.lookup_with_chunk(&inode_path(file)).await?, requested_at))
     }
 
-    /// Merges this mount's unflushed state into the masters' reply to a request that was sent at `asked`.
-    pub(super) async fn exact_stat(&self, mut known: CachedStat, mut asked: Instant) -> Outcome<ExactStat> {
+    /// Merges this mount's unflushed state into the masters' reply to a request that was sent at `requested_at`.
+    pub(super) async fn exact_stat(
+        &self,
+        mut known: CachedStat,
+        mut requested_at: Instant,
+    ) -> Outcome<ExactStat> {
         let file = known.attr.file;
         if let Some(own) = self.pending.delegated_attr(file).await? {
             return Ok(own.into());
         }
         if self.pending.has_delayed_change(file) {
             self.pending.flush_inode(file).await?;
-            asked = Instant::now();
+            requested_at = Instant::now();
             known = self.client.lookup_with_chunk(&inode_path(file)).await?;
         }
-        let (mut known, mut asked) = self.with_own_attrs(known, asked).await?;
+        let (mut known, mut requested_at) = self.with_own_attrs(known, requested_at).await?;
         if let Some(open) = self.handles.get(file) {
-            return open.exact_stat(known, asked).await.map_err(Errno::from);
+            return open.exact_stat(known, requested_at).await.map_err(Errno::from);
         }
-        if self.client.reported_since(file, asked) {
+        if self.client.reported_since(file, requested_at) {
             // The reply may predate this mount's last report of the file's writes, which is no longer kept
             // locally.
-            asked = Instant::now();
+            requested_at = Instant::now();
             known = self.client.lookup_with_chunk(&inode_path(file)).await?;
         }
         if self.cache != Cache::Strict {
             self.client.seal_if_idle(&known);
         }
-        let written = self.client.unconfirmed_mtime(file, asked);
+        let written = self.client.unconfirmed_mtime(file, requested_at);
         let mut seen = self.client.exact_stat(known).await?;
-        written_at(&mut seen.attr, written);
+        apply_write_time(&mut seen.attr, written);
         Ok(seen)
     }
 }

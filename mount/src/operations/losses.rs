@@ -2,9 +2,9 @@
 //! unusable while a program that relies on the lost data has it open: programs can share state beyond the
 //! file, as the users of a SQLite database share the index of its log.
 
-use crate::handles::losses::Telling;
-use crate::handles::losses::server::Closer;
-use crate::handles::{Lost, LostHandles, is_writer};
+use crate::handles::losses::ErrorReport;
+use crate::handles::losses::server::ClosingProcess;
+use crate::handles::{LossKind, LostHandles, is_writer};
 use crate::kernel::{CallingProcess, Errno, Outcome};
 use crate::operations::Mount;
 use common::FileId;
@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 /// The kernel releases a handle after `close` has returned. An `open` waits this long for that, and polls at the interval below.
 const RELEASED_WITHIN: Duration = Duration::from_secs(1);
-const LOOK_EVERY: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 impl Mount {
     /// Records that a crash has lost data of these files. `locked` are the files on which programs have used locks.
@@ -28,7 +28,7 @@ impl Mount {
             self.handles.losses().add(*file, Errno::EIO);
             if names(file).iter().any(|(directory, _)| with_locks.contains(directory)) {
                 // The readers of a database share state with its writers, too.
-                self.handles.mark_lost(*file, Lost::Data, |_| true);
+                self.handles.mark_lost(*file, LossKind::Data, |_| true);
             } else {
                 self.handles.losses().set_may_be_cached(*file);
             }
@@ -38,7 +38,7 @@ impl Mount {
         }
         for file in self.handles.losses().files() {
             let view = self.view.clone();
-            tokio::spawn(async move { view.drop_pages(file, 0, 0).await });
+            tokio::spawn(async move { view.invalidate_pages(file, 0, 0).await });
         }
     }
 
@@ -49,7 +49,7 @@ impl Mount {
             if !lost.are_closing || began.elapsed() >= RELEASED_WITHIN {
                 return Some(lost);
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -65,14 +65,14 @@ impl Mount {
     /// `EIO` if all remaining failed handles were opened after the loss. Their programs may share the stale
     /// state, so the file stays blocked. No handle is added, or retrying programs would keep the file open
     /// for ever.
-    pub(super) async fn opens_beside_loss(&self, id: FileId, flags: i32) -> Outcome<bool> {
+    pub(super) async fn must_fail_new_handle(&self, id: FileId, flags: i32) -> Outcome<bool> {
         if let Some(lost) = self.lost_handles(id).await {
             return if lost.has_original { Ok(true) } else { Err(Errno::EIO) };
         }
         // Only a program that both reads and writes can base a change on stale data.
         if flags & libc::O_ACCMODE == libc::O_RDWR
             && let Some(server) = self.handles.losses().server(id)
-            && server.runs().await
+            && server.is_running().await
         {
             tracing::error!(file = %id, ?server, "a server has not heard that a crash has lost its data, so it cannot use the file: restart the server, or run `sync FILE`");
             return Ok(true);
@@ -81,26 +81,26 @@ impl Mount {
     }
 
     /// Marks a new handle as failed, even for reads from the page cache.
-    pub(super) fn fail_beside_loss(&self, id: FileId, handle: FileHandle) {
-        self.handles.mark_lost(id, Lost::Beside, |number| number == handle.0);
-        self.view.drop_attr_of_open(id);
+    pub(super) fn fail_new_handle(&self, id: FileId, handle: FileHandle) {
+        self.handles.mark_lost(id, LossKind::OpenedAfterLoss, |number| number == handle.0);
+        self.view.invalidate_open_attr(id);
     }
 
     /// The error with which `fsync` of a handle fails at once.
-    pub fn tell_loss(&self, id: FileId, handle: FileHandle) -> Option<Telling> {
-        self.handles.losses().tell(id, handle.0, self.check_handle(id, handle).err())
+    pub fn report_loss(&self, id: FileId, handle: FileHandle) -> Option<ErrorReport> {
+        self.handles.losses().take_error(id, handle.0, self.check_handle(id, handle).err())
     }
 
     /// Called when `fsync` fails with an error of its own. This also counts as reporting a loss that an
     /// exiting program left while the handle was open.
-    pub fn tell_failure(&self, id: FileId, handle: FileHandle, errno: Errno) -> Option<Telling> {
+    pub fn report_failure(&self, id: FileId, handle: FileHandle, errno: Errno) -> Option<ErrorReport> {
         // `EINTR` means that the program was killed, so the loss stays unreported.
-        self.handles.losses().tell(id, handle.0, Some(errno).filter(|errno| *errno != Errno::EINTR))
+        self.handles.losses().take_error(id, handle.0, Some(errno).filter(|errno| *errno != Errno::EINTR))
     }
 
     /// Awaits the `rest` of a close. If no program receives its error, the error is kept for the file's next
     /// `fsync`.
-    pub async fn keep_unheard(
+    pub async fn close_keeping_error(
         self: Arc<Self>,
         id: FileId,
         handle: FileHandle,
@@ -110,11 +110,11 @@ impl Mount {
         let Err(errno) = rest.await else { return Ok(()) };
         let (losses, is_lost) = (self.handles.losses(), self.check_handle(id, handle).is_err());
         if is_writer(handle) {
-            match Closer::of(caller).await {
-                Closer::Running => losses.on_heard_by(id, caller.0),
-                Closer::EndedIn(server) if is_lost => losses.set_server(id, server),
-                Closer::Ended if is_lost => {}
-                Closer::Ended | Closer::EndedIn(_) => losses.add(id, errno),
+            match ClosingProcess::of(caller).await {
+                ClosingProcess::Running => losses.on_reported_to(id, caller.0),
+                ClosingProcess::ExitedChildOf(server) if is_lost => losses.set_server(id, server),
+                ClosingProcess::Exited if is_lost => {}
+                ClosingProcess::Exited | ClosingProcess::ExitedChildOf(_) => losses.add(id, errno),
             }
         } else if !is_lost && self.pending.check_lost().is_err() {
             // The changes that write-behind has lost do not affect a program that only reads.

@@ -1,6 +1,6 @@
 //! Adds, removes and moves names: in a delegated directory if that is possible, and otherwise at the masters.
 
-use crate::kernel::{EntryName, Errno, Outcome, check_wanted, while_wanted};
+use crate::kernel::{EntryName, Errno, Outcome, check_not_killed, unless_killed};
 use crate::operations::{Mount, path_of};
 use crate::pending::Name;
 use client::write_behind::NewNode;
@@ -41,15 +41,15 @@ impl Mount {
         let client = &self.client;
         let made = match new {
             NewInode::Empty => {
-                while_wanted(client.make_file(path, mode, owner, false)).await.map(|seen| seen.attr)
+                unless_killed(client.make_file(path, mode, owner, false)).await.map(|seen| seen.attr)
             }
-            NewInode::Directory => while_wanted(client.make_directory(path, mode, owner)).await,
-            NewInode::Symlink(target) => while_wanted(client.make_symlink(path, &target, owner)).await,
+            NewInode::Directory => unless_killed(client.make_directory(path, mode, owner)).await,
+            NewInode::Symlink(target) => unless_killed(client.make_symlink(path, &target, owner)).await,
             NewInode::Special(kind, device) => {
-                while_wanted(client.make_special(path, kind, device, mode, owner)).await
+                unless_killed(client.make_special(path, kind, device, mode, owner)).await
             }
         };
-        self.pending.check_outcome(place.0, &made);
+        self.pending.avoid_delegation_if_unknown(place.0, &made);
         Ok(made?)
     }
 
@@ -66,13 +66,13 @@ impl Mount {
             let name = if is_directory { Name::Other(place) } else { Name::Unlinked(place) };
             let _guard = self.pending.flush_for(&[name], &[]).await?;
             let kind = if is_directory { ExpectedKind::Directory } else { ExpectedKind::NoDirectory };
-            let removed = while_wanted(self.client.remove(path, kind, user)).await;
-            self.pending.check_outcome(place.0, &removed);
+            let removed = unless_killed(self.client.remove(path, kind, user)).await;
+            self.pending.avoid_delegation_if_unknown(place.0, &removed);
             removed?;
         }
         // Otherwise the name would have to be invalidated when the delegation is returned. If
         // that happens while a program removes the directory, the kernel holds its lock.
-        if check_wanted().is_ok() {
+        if check_not_killed().is_ok() {
             self.view.on_removed(place);
         }
         Ok(())
@@ -89,21 +89,21 @@ impl Mount {
         let (from, to, replace) = (path_of(&old)?, path_of(&new)?, flags.is_empty());
         let moves = replace || flags == RenameFlags::RENAME_NOREPLACE;
         if moves && let Some(moved) = self.pending.try_rename_delayed(&old, &new, replace).await? {
-            self.view.moved_names().record(&moved, new, None);
+            self.view.recent_names().record(&moved, new, None);
             return Ok(());
         }
         let _guard = self.pending.flush_for(&[Name::Unlinked(&old), Name::Unlinked(&new)], &[]).await?;
         let renamed = match flags {
-            _ if moves => while_wanted(self.client.move_name(from, to, replace, user)).await.map(Some),
+            _ if moves => unless_killed(self.client.move_name(from, to, replace, user)).await.map(Some),
             RenameFlags::RENAME_EXCHANGE => {
-                while_wanted(self.client.exchange(from, to, user)).await.map(|()| None)
+                unless_killed(self.client.exchange(from, to, user)).await.map(|()| None)
             }
             _ => return Err(Errno::EINVAL),
         };
-        self.pending.check_outcome(new.0, &renamed);
-        self.pending.check_outcome(old.0, &renamed);
+        self.pending.avoid_delegation_if_unknown(new.0, &renamed);
+        self.pending.avoid_delegation_if_unknown(old.0, &renamed);
         if let Some(moved) = renamed? {
-            self.view.moved_names().record(&moved, new, None);
+            self.view.recent_names().record(&moved, new, None);
         }
         Ok(())
     }
@@ -123,14 +123,14 @@ impl Mount {
         }
         // Send only after the lookup above, since sending can invalidate the cached entry that it uses.
         self.pending.send_deferred(id).await;
-        let asked = Instant::now();
-        let linked = while_wanted(self.client.link(from, to)).await;
-        self.pending.check_outcome(place.0, &linked);
+        let requested_at = Instant::now();
+        let linked = unless_killed(self.client.link(from, to)).await;
+        self.pending.avoid_delegation_if_unknown(place.0, &linked);
         match linked {
             Err(e) if e.code() == Some(Code::IsADirectory) => Err(Errno::EPERM.caused_by(&e)),
             Ok(known) => {
-                let attr = self.exact_stat(known, asked).await?.attr;
-                self.view.moved_names().record(&attr, place, None);
+                let attr = self.exact_stat(known, requested_at).await?.attr;
+                self.view.recent_names().record(&attr, place, None);
                 Ok(attr)
             }
             Err(e) => Err(e.into()),

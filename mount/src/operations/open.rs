@@ -1,7 +1,7 @@
 //! Opens files.
 
 use crate::Cache;
-use crate::handles::early_reads::{EARLY_BYTES, FirstRead};
+use crate::handles::early_reads::{FirstRead, PREFETCH_BYTES};
 use crate::handles::is_writer;
 use crate::handles::small_files::is_small_and_sealed;
 use crate::kernel::{CallingProcess, Errno, Outcome};
@@ -22,17 +22,17 @@ impl Mount {
         flags: i32,
         caller: CallingProcess,
     ) -> Outcome<()> {
-        self.create_retries.opened(caller.0);
+        self.create_retries.on_opened(caller.0);
         if id.is_in_snapshot() && (is_writer(handle) || flags & libc::O_TRUNC != 0) {
             return Err(Errno::EROFS);
         }
         let unused = self.clone();
         let opened = async move {
-            let is_beside_loss = self.opens_beside_loss(id, flags).await?;
+            let must_fail = self.must_fail_new_handle(id, flags).await?;
             self.look_up_and_open(id, handle, flags).await?;
             self.handles.mark_errors_known(id, handle.0);
-            if is_beside_loss {
-                self.fail_beside_loss(id, handle);
+            if must_fail {
+                self.fail_new_handle(id, handle);
             }
             Ok(())
         };
@@ -40,28 +40,28 @@ impl Mount {
     }
 
     async fn look_up_and_open(&self, id: FileId, handle: FileHandle, flags: i32) -> Outcome<()> {
-        let asked = boot_time();
+        let requested_at = boot_time();
         if let Some(seen) = self.pending.try_open_delegated(id, handle).await? {
             let open = self.handles.get(id);
             let contents =
                 self.pending.contents().filter(|_| !is_writer(handle) && !self.handles.is_used(id));
             let first =
                 contents.and_then(|contents| contents.get(id, seen.attr.length)).map(FirstRead::Known);
-            self.open_seen(&seen, asked, handle, open, first).await;
+            self.open_with_stat(&seen, requested_at, handle, open, first).await;
             return Ok(());
         }
         let (open, began) = (self.handles.get(id), boot_time());
         let mut first = None;
         let seen = match flags & libc::O_ACCMODE == libc::O_RDONLY {
             true => {
-                let asked = Instant::now();
+                let requested_at = Instant::now();
                 let mut known = self.client.look_up_inode(id).await?;
                 let mut early = None;
                 let will_be_read = flags & libc::O_DIRECT == 0 && self.will_be_read(&known.attr);
                 if will_be_read {
-                    early = self.client.ask_length_and_bytes(&mut known, EARLY_BYTES).await;
+                    early = self.client.ask_length_and_bytes(&mut known, PREFETCH_BYTES).await;
                 }
-                let seen = self.exact_stat(known.clone(), asked).await?;
+                let seen = self.exact_stat(known.clone(), requested_at).await?;
                 first = early.filter(|_| known.agrees(&seen)).map(FirstRead::Sent);
                 if will_be_read && is_small_and_sealed(&seen.attr) {
                     first = self.read_ahead(&seen.attr);
@@ -71,22 +71,23 @@ impl Mount {
             false => {
                 // Bypass the cache: the space that the quota leaves for the file may have shrunk since the
                 // lookup.
-                let asked = Instant::now();
-                self.exact_stat(self.client.lookup_with_length(&inode_path(id), id).await?, asked).await?
+                let requested_at = Instant::now();
+                self.exact_stat(self.client.lookup_with_length(&inode_path(id), id).await?, requested_at)
+                    .await?
             }
         };
         if seen.attr.kind != FileKind::File {
             return Err(Errno::EINVAL);
         }
-        let (seen, asked) = self.settled_stat(began, seen).await?;
-        self.open_seen(&seen, asked, handle, open, first.filter(|_| asked == began)).await;
+        let (seen, requested_at) = self.consistent_stat(began, seen).await?;
+        self.open_with_stat(&seen, requested_at, handle, open, first.filter(|_| requested_at == began)).await;
         Ok(())
     }
 
     /// Whether a program that opens a file will probably request its first bytes: it is small, and the kernel has no pages
     /// of it.
     fn will_be_read(&self, attr: &Attr) -> bool {
-        self.cache != Cache::Strict && attr.length <= EARLY_BYTES.into() && self.is_unread(attr.file)
+        self.cache != Cache::Strict && attr.length <= PREFETCH_BYTES.into() && self.is_unread(attr.file)
     }
 
     fn is_unread(&self, file: FileId) -> bool {
@@ -96,7 +97,7 @@ impl Mount {
 
     /// The data of a small file that a program opens, if it was read ahead. Also reads those that will probably follow.
     fn read_ahead(&self, attr: &Attr) -> Option<FirstRead> {
-        let (directory, _) = self.view.moved_names().last(attr.file)?;
+        let (directory, _) = self.view.recent_names().last_name(attr.file)?;
         self.handles.small_files().on_open(&self.client, directory, attr, |file| self.is_unread(file))
     }
 
@@ -115,19 +116,19 @@ impl Mount {
         self.handles.set_must_seal(file, self.cache != Cache::Strict);
     }
 
-    /// Opens a file that was looked up at `asked`. `early` is its prefetched read. `before` is its `OpenFile`
+    /// Opens a file that was looked up at `requested_at`. `early` is its prefetched read. `before` is its `OpenFile`
     /// from before the lookup, if it was already open.
-    async fn open_seen(
+    async fn open_with_stat(
         &self,
         seen: &ExactStat,
-        asked: Time,
+        requested_at: Time,
         handle: FileHandle,
         before: Option<Arc<OpenFile>>,
         early: Option<FirstRead>,
     ) {
         let open = self.handles.open(&self.client, seen, handle, false, early);
         let other = open.filter(|open| !before.is_some_and(|before| Arc::ptr_eq(&before, open)));
-        self.add_handle(seen, asked, handle, other).await;
+        self.add_handle(seen, requested_at, handle, other).await;
     }
 
     /// Registers a handle in the kernel view. `other` is set if another thread has opened the file since the
@@ -135,7 +136,7 @@ impl Mount {
     async fn add_handle(
         &self,
         seen: &ExactStat,
-        asked: Time,
+        requested_at: Time,
         handle: FileHandle,
         other: Option<Arc<OpenFile>>,
     ) {
@@ -143,7 +144,7 @@ impl Mount {
         if let Some(other) = other {
             other.revalidate(None).await;
         }
-        self.view.learn(asked, &seen.attr, Age::Fresh(asked));
-        self.show_version(seen, asked, is_writer(handle)).await;
+        self.view.record_length(requested_at, &seen.attr, Age::Fresh(requested_at));
+        self.refresh_version(seen, requested_at, is_writer(handle)).await;
     }
 }

@@ -20,7 +20,7 @@ const CHECKED_MAX: usize = 10_000;
 impl Mount {
     /// Keeps unlinked files alive while they are in use. Runs until the mount ends.
     pub async fn keep_orphans(self: Arc<Self>) {
-        tokio::join!(self.extend_orphans(), self.drop_names_of_orphans());
+        tokio::join!(self.extend_orphans(), self.invalidate_orphan_names());
     }
 
     async fn extend_orphans(&self) {
@@ -42,7 +42,7 @@ impl Mount {
         }
     }
 
-    async fn drop_names_of_orphans(&self) {
+    async fn invalidate_orphan_names(&self) {
         let mut after = FileId(0);
         // The kernel forgets a file shortly after its name is invalidated. An extension in between would keep
         // the file for `ORPHAN_MS`, so the two loops are staggered.
@@ -57,7 +57,7 @@ impl Mount {
             // After an error, these files are checked in the next pass.
             for file in self.client.orphans_among(&files).await.unwrap_or_default() {
                 for (directory, name) in self.view.inodes().names_of(file) {
-                    self.view.drop_name(directory, name).await;
+                    self.view.invalidate_name(directory, name).await;
                 }
             }
             tokio::time::sleep(EXTEND_EVERY).await;

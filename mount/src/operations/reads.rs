@@ -59,12 +59,12 @@ impl Mount {
         };
         if ends_early(&parts) {
             // The file has grown since its layout was fetched, or was truncated.
-            let asked = boot_time();
+            let requested_at = boot_time();
             file.revalidate(None).await;
             parts = read().await?;
             if ends_early(&parts) {
                 let length = file.length().await?;
-                self.view.inodes().view(id, |view| view.ended_early(boot_time(), asked, length));
+                self.view.inodes().view(id, |view| view.ended_early(boot_time(), requested_at, length));
             }
         }
         Ok(parts)

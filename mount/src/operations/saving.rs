@@ -1,7 +1,7 @@
 //! Flushes all open files, and maintains their dirty marks, from which the next worker learns what a crash
 //! has lost.
 
-use crate::handles::unsaved::Changing;
+use crate::handles::unsaved::DirtyGuard;
 use crate::kernel::Outcome;
 use crate::operations::Mount;
 use client::{KnownErrors, Unsaved};
@@ -11,12 +11,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Interval for lowering the dirty marks of files that were flushed in the background.
-const SETTLE_EVERY: Duration = Duration::from_secs(1);
+const LOWER_MARKS_EVERY: Duration = Duration::from_secs(1);
 
 impl Mount {
     /// Raises a file's dirty mark for a change. Returns `None` if the file is not open, and so nothing is
     /// deferred.
-    pub(super) fn begin_change(&self, id: FileId, unsaved: Unsaved) -> Option<Changing> {
+    pub(super) fn begin_change(&self, id: FileId, unsaved: Unsaved) -> Option<DirtyGuard> {
         self.handles.unsaved(id).map(|(_, mark)| mark.begin(unsaved))
     }
 
@@ -25,32 +25,33 @@ impl Mount {
         let changing = self.begin_change(id, unsaved);
         let changed = change.await;
         drop(changing);
-        self.settle(id);
+        self.lower_mark(id);
         changed
     }
 
     /// Lowers a file's dirty mark. The mark stays after a failed write, since the error reply may never reach
     /// the kernel.
-    pub(super) fn settle(&self, id: FileId) {
-        self.settle_for(id, KnownErrors::default());
+    pub(super) fn lower_mark(&self, id: FileId) {
+        self.lower_mark_ignoring(id, KnownErrors::default());
     }
 
-    /// Like `settle`, but the `known` errors do not keep the mark raised. Returns `false` if a change is in
+    /// Like `lower_mark`, but the `known` errors do not keep the mark raised. Returns `false` if a change is in
     /// progress.
-    pub(super) fn settle_for(&self, id: FileId, known: KnownErrors) -> bool {
+    pub(super) fn lower_mark_ignoring(&self, id: FileId, known: KnownErrors) -> bool {
         let Some((file, mark)) = self.handles.unsaved(id) else { return true };
-        mark.settle(|| if self.has_unsent(id) { Unsaved::Data } else { file.unsaved(known) })
+        mark.lower_mark(|| if self.has_unsent(id) { Unsaved::Data } else { file.unsaved(known) })
     }
 
-    /// Like `settle`, but waits for a file that is merely locked, for example by its flush timer. Otherwise a crash right after `fsync` would
+    /// Like `lower_mark`, but waits for a file that is merely locked, for example by its flush timer. Otherwise a crash right after `fsync` would
     /// count as a loss.
-    pub(super) async fn settle_synced(&self, id: FileId) {
+    pub(super) async fn lower_mark_after_sync(&self, id: FileId) {
         let known = KnownErrors::default();
-        if self.settle_for(id, known)
+        if self.lower_mark_ignoring(id, known)
             && let Some((file, mark)) =
                 self.handles.unsaved(id).filter(|(_, mark)| mark.get() == Unsaved::Data)
         {
-            let lower = |found| _ = mark.settle(|| if self.has_unsent(id) { Unsaved::Data } else { found });
+            let lower =
+                |found| _ = mark.lower_mark(|| if self.has_unsent(id) { Unsaved::Data } else { found });
             file.tell_unsaved(known, lower).await;
         }
     }
@@ -61,7 +62,7 @@ impl Mount {
     }
 
     /// Flushes all open files. Errors of earlier writes stay with their files.
-    pub(super) async fn save_files(&self) -> Vec<client::Result<()>> {
+    pub(super) async fn flush_open_files(&self) -> Vec<client::Result<()>> {
         let save = async |id| {
             let Some(file) = self.handles.get(id) else { return Ok(()) };
             self.pending.send_deferred(id).await;
@@ -75,21 +76,21 @@ impl Mount {
 
     /// Makes all changes of programs durable, also in files that are still open. It fails if data is lost and no program has received the error yet.
     pub async fn sync_mount(&self) -> Outcome<()> {
-        let saved: client::Result<()> = self.save_files().await.into_iter().collect();
+        let saved: client::Result<()> = self.flush_open_files().await.into_iter().collect();
         self.pending.flush_all().await?;
         saved.and(self.client.send_reports().await)?;
         let files = self.handles.unsaved_files();
-        files.iter().for_each(|file| self.settle(*file));
+        files.iter().for_each(|file| self.lower_mark(*file));
         let mut open = files.into_iter().filter_map(|file| self.handles.get(file));
-        let untold = open.find_map(|file| file.untold_error(file.known_errors()));
-        self.handles.losses().tell_for_mount().or(untold.map(Into::into)).map_or(Ok(()), Err)
+        let unreported = open.find_map(|file| file.untold_error(file.known_errors()));
+        self.handles.losses().report_for_mount().or(unreported.map(Into::into)).map_or(Ok(()), Err)
     }
 
     /// Lowers the dirty marks periodically, until the mount ends.
-    pub async fn settle_files(self: Arc<Self>) {
+    pub async fn lower_marks_periodically(self: Arc<Self>) {
         loop {
-            tokio::time::sleep(SETTLE_EVERY).await;
-            self.handles.unsaved_files().into_iter().for_each(|file| self.settle(file));
+            tokio::time::sleep(LOWER_MARKS_EVERY).await;
+            self.handles.unsaved_files().into_iter().for_each(|file| self.lower_mark(file));
         }
     }
 }

@@ -10,10 +10,10 @@ impl Mount {
     /// The size and the free space for an inode, in bytes. `root` is the mounted directory.
     pub async fn space(&self, id: FileId, root: FileId) -> Outcome<Space> {
         // Query the parent directory: a request about a file would recall the directory's delegation.
-        let asked = self.pending.known_above(self.view.inodes().directory_of_file(id).unwrap_or(id));
-        match self.space_of(asked).await {
+        let requested_at = self.pending.known_above(self.view.inodes().directory_of_file(id).unwrap_or(id));
+        match self.space_of(requested_at).await {
             // The inode is in a snapshot, or was deleted.
-            Err(error) if asked != root && error.code() == Some(Code::NoSuchFileId) => {
+            Err(error) if requested_at != root && error.code() == Some(Code::NoSuchFileId) => {
                 Ok(self.space_of(root).await?)
             }
             space => Ok(space?),

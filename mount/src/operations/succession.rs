@@ -1,8 +1,8 @@
 //! Restores the previous worker's state, and prepares the hand-over to the next worker.
 
-use crate::handles::{Lost, is_writer, unsaved};
+use crate::handles::{LossKind, is_writer, unsaved};
 use crate::journal::{Inherited, Journal, Kind};
-use crate::operations::{Mount, SEALED_WITHIN};
+use crate::operations::{Mount, SEAL_TIMEOUT};
 use client::{Error, KnownErrors, OpenFile, Unsaved};
 use common::{ClientId, Feature, FileId};
 use fuser::FileHandle;
@@ -17,10 +17,10 @@ impl Mount {
     pub async fn resume(&self, journal: &Arc<Journal>, inherited: &mut Inherited) -> client::Result<()> {
         // Fence the previous worker: its late request could give back a claim that this worker has
         // reacquired.
-        for [low, high] in inherited.look(Kind::Client) {
+        for [low, high] in inherited.peek(Kind::Client) {
             self.client.fence(ClientId(u128::from(high) << 64 | u128::from(low))).await?;
         }
-        let has_files = !inherited.look::<0>(Kind::Handle).is_empty();
+        let has_files = !inherited.peek::<0>(Kind::Handle).is_empty();
         let may_be_described = has_files && self.client.status().await?.has(Feature::BeginWrite);
         self.locks.fence_last_worker(journal, inherited).await?;
 
@@ -41,10 +41,10 @@ impl Mount {
         for &file in &lost {
             // Read-only handles fail, too, but only writers block the file for other programs.
             self.handles.lose(file, |_| true);
-            self.handles.mark_lost(file, Lost::Data, |number| is_writer(FileHandle(number)));
+            self.handles.mark_lost(file, LossKind::Data, |number| is_writer(FileHandle(number)));
         }
         let locked: Vec<FileId> =
-            inherited.look(Kind::Claim).into_iter().map(|[file]| FileId(file)).collect();
+            inherited.peek(Kind::Claim).into_iter().map(|[file]| FileId(file)).collect();
         self.pending.resume(journal, inherited);
         // Report first: other clients must see the new modification times when they get the locks.
         self.report_unsaved(marks.iter().map(|(file, ..)| *file).collect()).await;
@@ -75,7 +75,7 @@ impl Mount {
     /// # Errors
     /// Servers do not answer.
     pub async fn save_all(&self) -> Result<(), String> {
-        let mut saved = self.save_files().await;
+        let mut saved = self.flush_open_files().await;
         if self.pending.flush_all().await.is_err() && self.pending.check_lost().is_ok() {
             return Err("the masters do not take delayed changes".into());
         }
@@ -87,17 +87,17 @@ impl Mount {
 
     /// Sends the pending requests to seal chunks. A timeout is harmless: an unsealed file is only slower.
     pub async fn send_seals(&self) {
-        let _ = timeout(SEALED_WITHIN, self.client.send_seals()).await;
+        let _ = timeout(SEAL_TIMEOUT, self.client.send_seals()).await;
     }
 
     /// Lowers all dirty marks after `save_all`, while no request is in progress. Returns whether everything
     /// that can be flushed is flushed.
-    pub fn settle_all(&self) -> bool {
+    pub fn lower_all_marks(&self) -> bool {
         self.handles.record_errors();
         self.handles.unsaved_files().into_iter().all(|id| {
             let Some((_, mark)) = self.handles.unsaved(id) else { return true };
             let is_hopeless = || self.pending.check_lost().is_err();
-            self.settle_for(id, KnownErrors::ALL) && (mark.get() < Unsaved::Data || is_hopeless())
+            self.lower_mark_ignoring(id, KnownErrors::ALL) && (mark.get() < Unsaved::Data || is_hopeless())
         })
     }
 

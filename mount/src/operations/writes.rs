@@ -1,9 +1,9 @@
 //! Changes the data of open files: writes, copies by reference, and allocations.
 
 use crate::Cache;
-use crate::kernel::{CallingProcess, Errno, Outcome, check_wanted};
+use crate::kernel::{CallingProcess, Errno, Outcome, check_not_killed};
 use crate::operations::Mount;
-use crate::view::file_views::{Overwriting, Writing};
+use crate::view::file_views::{OverwriteGuard, WriteGuard};
 use bytes::Bytes;
 use client::file_view::WritePath;
 use client::{Gathered, KnownErrors, OpenFile, Unsaved};
@@ -32,7 +32,7 @@ pub struct WriteRequest {
     /// Whether the kernel is writing back pages of a memory mapping, which leaves its cache valid.
     pub is_write_back: bool,
     /// Whether the file keeps its set-id bits.
-    pub has_right: bool,
+    pub keeps_set_ids: bool,
     pub caller: CallingProcess,
 }
 
@@ -63,7 +63,7 @@ enum SlowStep {
 
 /// A read may have overtaken a write, and filled the page cache with old data.
 struct ReadRace {
-    overwriting: Overwriting,
+    overwriting: OverwriteGuard,
     /// The data to write again, if invalidating the pages is not enough.
     rewrite: Option<Bytes>,
 }
@@ -87,12 +87,14 @@ impl Mount {
         }
         let writing = if is_write_back { None } else { self.view.begin_write(id, end, path) };
 
-        let step = match self.gather(request, data) {
+        let step = match self.try_buffer(request, data) {
             Gathered::Not => SlowStep::WriteUnbuffered(Bytes::copy_from_slice(data)),
             Gathered::Full => SlowStep::FlushFullBuffer(self.find_read_race(request, data)),
             Gathered::Taken if let Some(race) = self.find_read_race(request, data) => SlowStep::Repair(race),
             Gathered::Taken => {
-                let Some(invalidation) = writing.and_then(Writing::written) else { return WriteStart::Done };
+                let Some(invalidation) = writing.and_then(WriteGuard::commit) else {
+                    return WriteStart::Done;
+                };
                 return WriteStart::Pending(invalidation.map(move |()| Ok(len)).left_future());
             }
         };
@@ -101,13 +103,13 @@ impl Mount {
         let rest = async move {
             let len = mount.finish_write(request, step, len).await?;
             drop(changing);
-            mount.settle(id);
+            mount.lower_mark(id);
             Ok(len)
         };
         let outcome = async move {
             let len = caller.finish(rest, drop).await;
             let end = offset + len.unwrap_or(0) as u64;
-            Writing::finish(writing.map(|writing| writing.ended_at(end)), len).await
+            WriteGuard::finish(writing.map(|writing| writing.ended_at(end)), len).await
         };
         WriteStart::Pending(outcome.right_future())
     }
@@ -117,7 +119,7 @@ impl Mount {
         let id = request.id;
         let race = match step {
             SlowStep::WriteUnbuffered(data) => {
-                len = self.write_ungathered(request, &data).await?;
+                len = self.write_unbuffered(request, &data).await?;
                 self.find_read_race(request, &data[..len])
             }
             SlowStep::FlushFullBuffer(race) => {
@@ -128,9 +130,10 @@ impl Mount {
         };
         let Some(ReadRace { mut overwriting, rewrite }) = race else { return Ok(len) };
         if let Some(data) = rewrite {
-            return Overwriting::around(Some(overwriting), self.write_to_file(request, &data)).await;
+            return OverwriteGuard::run_invalidating(Some(overwriting), self.write_to_file(request, &data))
+                .await;
         }
-        overwriting.drop_pages().await;
+        overwriting.invalidate_pages().await;
         Ok(len)
     }
 
@@ -147,10 +150,10 @@ impl Mount {
     }
 
     /// Tries to buffer a write without blocking the FUSE thread. Most sequential writes need nothing more.
-    fn gather(&self, request: WriteRequest, data: &[u8]) -> Gathered {
-        let WriteRequest { id, offset, flags, has_right, .. } = request;
+    fn try_buffer(&self, request: WriteRequest, data: &[u8]) -> Gathered {
+        let WriteRequest { id, offset, flags, keeps_set_ids, .. } = request;
         let must_invalidate = request.can_overwrite() && self.view.has_pages_from(id, offset);
-        if must_invalidate || !has_right && self.view.inodes().mode_without_set_ids(id).is_some() {
+        if must_invalidate || !keeps_set_ids && self.view.inodes().mode_without_set_ids(id).is_some() {
             return Gathered::Not;
         }
         let at_once = flags & (libc::O_APPEND | libc::O_SYNC | libc::O_DSYNC | libc::O_DIRECT) != 0;
@@ -174,15 +177,15 @@ impl Mount {
 
     /// Performs a write that could not be buffered. Invalidates overlapping pages, so that their write-back
     /// cannot undo it.
-    async fn write_ungathered(&self, request: WriteRequest, data: &Bytes) -> Outcome<usize> {
-        let WriteRequest { id, offset, has_right, .. } = request;
-        self.clear_set_ids(id, has_right).await?;
+    async fn write_unbuffered(&self, request: WriteRequest, data: &Bytes) -> Outcome<usize> {
+        let WriteRequest { id, offset, keeps_set_ids, .. } = request;
+        self.clear_set_ids(id, keeps_set_ids).await?;
         let range = offset..offset.saturating_add(data.len() as u64);
         let overwriting = request
             .can_overwrite()
             .then(|| self.view.begin_overwrite(id, range, Some(data.clone())))
             .flatten();
-        let written = Overwriting::around(overwriting, self.write_to_file(request, data)).await;
+        let written = OverwriteGuard::run_invalidating(overwriting, self.write_to_file(request, data)).await;
         if written != Ok(data.len()) {
             self.forget_contents(id);
         }
@@ -200,7 +203,7 @@ impl Mount {
         if self.pending.new_files().has_unsent(id) {
             // The masters must get a deferred mode first, since it decides who may read the new data.
             self.pending.send_deferred(id).await;
-            check_wanted()?;
+            check_not_killed()?;
         }
         let appends = request.appends();
         // A program retries a failed write, so it must not get the error of an earlier write. An append
@@ -252,20 +255,20 @@ impl Mount {
         range: Range<u64>,
         to: FileId,
         at: u64,
-        has_right: bool,
+        keeps_set_ids: bool,
         caller: CallingProcess,
     ) -> Outcome<u64> {
         let range = range.start..range.end.min(range.start.saturating_add(CLONE_BYTES_MAX));
         let writing =
             self.view.begin_write(to, at.saturating_add(range.end - range.start), WritePath::Direct);
         let cloned = async move {
-            self.clear_set_ids(to, has_right).await?;
+            self.clear_set_ids(to, keeps_set_ids).await?;
             self.change(to, Unsaved::Data, self.clone_range(from, range, to, at)).await
         };
         // After `EOPNOTSUPP` the kernel copies the data itself, through its page cache.
         let len = caller.finish(cloned, drop).await;
         let len = len.and_then(|len| if len > 0 { Ok(len) } else { Err(Errno::EOPNOTSUPP) });
-        Writing::finish(writing.map(|writing| writing.ended_at(at + len.unwrap_or(0))), len).await
+        WriteGuard::finish(writing.map(|writing| writing.ended_at(at + len.unwrap_or(0))), len).await
     }
 
     async fn clone_range(&self, from: FileId, range: Range<u64>, to: FileId, at: u64) -> Outcome<u64> {
@@ -281,7 +284,7 @@ impl Mount {
         self.pending.flush_inode(from).await?;
         let _guard = self.pending.flush_for(&[], &[to]).await?;
         let (from, to) = (self.open_file(from)?, self.open_file(to)?);
-        check_wanted()?;
+        check_not_killed()?;
         if self.cache == Cache::Strict {
             from.revalidate(None).await;
             to.revalidate(None).await;
@@ -296,7 +299,7 @@ impl Mount {
         handle: FileHandle,
         range: Range<u64>,
         mode: i32,
-        has_right: bool,
+        keeps_set_ids: bool,
         caller: CallingProcess,
     ) -> Outcome<()> {
         if mode & !(libc::FALLOC_FL_KEEP_SIZE | ZEROING) != 0 {
@@ -305,16 +308,16 @@ impl Mount {
         let extends = mode & libc::FALLOC_FL_KEEP_SIZE == 0;
         let writing = extends.then(|| self.view.begin_write(id, range.end, WritePath::Direct)).flatten();
         let allocated = async move {
-            self.clear_set_ids(id, has_right).await?;
+            self.clear_set_ids(id, keeps_set_ids).await?;
             let overwriting =
                 (mode & ZEROING != 0).then(|| self.view.begin_overwrite(id, range.clone(), None)).flatten();
-            Overwriting::around(
+            OverwriteGuard::run_invalidating(
                 overwriting,
                 self.change(id, Unsaved::Data, self.zero_or_extend(id, handle, range, mode)),
             )
             .await
         };
-        Writing::finish(writing, caller.finish(allocated, drop).await).await
+        WriteGuard::finish(writing, caller.finish(allocated, drop).await).await
     }
 
     async fn zero_or_extend(
@@ -327,12 +330,12 @@ impl Mount {
         let file = self.open_file(id)?;
         self.forget_contents(id);
         let _guard = self.pending.flush_for(&[], &[id]).await?;
-        check_wanted()?;
+        check_not_killed()?;
         let others = file.known_errors();
         if mode & ZEROING == 0 {
             // Programs allocate to learn early that their data will not fit.
             self.client.check_room(id, file.length().await?, range.clone()).await?;
-            check_wanted()?;
+            check_not_killed()?;
         }
         // A quota can refuse this step, and the data must be unchanged then.
         if mode & libc::FALLOC_FL_KEEP_SIZE == 0 {

@@ -1,6 +1,6 @@
 //! Extended attributes, and the access control lists among them.
 
-use crate::kernel::{CallingProcess, Errno, Outcome, while_wanted};
+use crate::kernel::{CallingProcess, Errno, Outcome, unless_killed};
 use crate::operations::Mount;
 use client::{Attr, Changes};
 use common::FileId;
@@ -12,7 +12,7 @@ use common::wire::path::inode_path;
 pub struct XattrCaller {
     pub thread: u32,
     pub gid: Option<u32>,
-    pub has_right: bool,
+    pub keeps_set_ids: bool,
 }
 
 impl Mount {
@@ -35,8 +35,8 @@ impl Mount {
         exists: Option<bool>,
         caller: XattrCaller,
     ) -> Outcome<()> {
-        let XattrCaller { thread, gid, has_right } = caller;
-        if name == ACL_XATTRS[0] && !has_right {
+        let XattrCaller { thread, gid, keeps_set_ids } = caller;
+        if name == ACL_XATTRS[0] && !keeps_set_ids {
             self.clear_foreign_set_gid(id, thread, gid).await?;
         }
         if self.set_mode_for_acl(id, name, value, thread).await? {
@@ -64,7 +64,7 @@ impl Mount {
         exists: Option<bool>,
     ) -> Outcome<()> {
         let _guard = self.pending.flush_for(&[], &[id]).await?;
-        while_wanted(self.client.set_xattr(inode_path(id), name, value, exists)).await?;
+        unless_killed(self.client.set_xattr(inode_path(id), name, value, exists)).await?;
         if value.is_some() {
             self.view.inodes().record_xattr(id, name);
         }
@@ -92,7 +92,7 @@ impl Mount {
         };
         if attr.mode & libc::S_ISGID == 0
             || gid == Some(attr.gid)
-            || CallingProcess(thread).is_in(attr.gid).await
+            || CallingProcess(thread).is_in_group(attr.gid).await
         {
             return Ok(());
         }

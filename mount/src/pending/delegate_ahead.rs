@@ -8,9 +8,9 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 /// Delegation requests within this time of each other count as one burst.
-const CLOSE: Duration = Duration::from_secs(1);
+const BURST_GAP_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of remembered directories. With more, all are forgotten.
-const FOUND_MAX: usize = 4096;
+const SEEN_MAX: usize = 4096;
 
 /// Tracks recent delegation requests to predict the next ones.
 #[derive(Default)]
@@ -19,17 +19,17 @@ pub struct DelegationPredictor {
     count: u32,
     last: Option<Instant>,
     /// Directories that the kernel has found.
-    found: HashMap<FileId, Found>,
+    seen: HashMap<FileId, SeenDirectory>,
 }
 
-struct Found {
+struct SeenDirectory {
     parent: FileId,
     entries: u64,
 }
 
 /// The delegations to prefetch after the one that a program needs.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Others {
+pub struct PrefetchPlan {
     /// How many directories to request.
     pub left: usize,
     /// The parent directory, unless it is large. Candidates lie in it, or below the needed directory.
@@ -38,24 +38,24 @@ pub struct Others {
 
 impl DelegationPredictor {
     /// Records where the kernel has found a directory.
-    pub fn found(&mut self, directory: &Attr, parent: FileId) {
-        if self.found.len() >= FOUND_MAX {
-            self.found.clear();
+    pub fn record_directory(&mut self, directory: &Attr, parent: FileId) {
+        if self.seen.len() >= SEEN_MAX {
+            self.seen.clear();
         }
-        self.found.insert(directory.file, Found { parent, entries: directory.count });
+        self.seen.insert(directory.file, SeenDirectory { parent, entries: directory.count });
     }
 
     /// Called when a program needs an undelegated directory. Returns the delegations to prefetch, whose
     /// number grows with the length of the burst.
-    pub fn others(&mut self, directory: FileId, now: Instant) -> Option<Others> {
-        let goes_on = self.last.is_some_and(|last| now.duration_since(last) < CLOSE);
+    pub fn plan_prefetch(&mut self, directory: FileId, now: Instant) -> Option<PrefetchPlan> {
+        let goes_on = self.last.is_some_and(|last| now.duration_since(last) < BURST_GAP_MAX);
         self.count = if goes_on { self.count + 1 } else { 0 };
         self.last = Some(now);
-        let parent = self.found.get(&directory).map(|found| found.parent);
+        let parent = self.seen.get(&directory).map(|seen| seen.parent);
         let is_small =
-            |parent: &FileId| self.found.get(parent).is_some_and(|p| p.entries <= EARLY_ENTRIES_MAX);
+            |parent: &FileId| self.seen.get(parent).is_some_and(|p| p.entries <= EARLY_ENTRIES_MAX);
         let left = 4usize.pow(self.count.min(3));
-        (self.count > 0).then(|| Others { left, parent: parent.filter(is_small) })
+        (self.count > 0).then(|| PrefetchPlan { left, parent: parent.filter(is_small) })
     }
 }
 
@@ -68,15 +68,15 @@ mod tests {
     fn more_directories_are_requested_the_more_were_needed_just_before() {
         let (mut early, now) = (DelegationPredictor::default(), Instant::now());
         let [root, large, parent, directory] = [1, 2, 3, 4].map(FileId);
-        early.found(&Attr { file: large, count: EARLY_ENTRIES_MAX + 1, ..ATTR }, root);
-        early.found(&Attr { file: parent, count: EARLY_ENTRIES_MAX, ..ATTR }, large);
-        early.found(&Attr { file: directory, ..ATTR }, parent);
-        let others = |left, parent| Some(Others { left, parent });
-        assert_eq!(early.others(directory, now), None);
-        assert_eq!(early.others(directory, now + CLOSE / 2), others(4, Some(parent)));
-        assert_eq!(early.others(parent, now + CLOSE), others(16, None));
-        assert_eq!(early.others(directory, now + CLOSE), others(64, Some(parent)));
-        assert_eq!(early.others(directory, now + CLOSE), others(64, Some(parent)));
-        assert_eq!(early.others(directory, now + 3 * CLOSE), None, "that is another task");
+        early.record_directory(&Attr { file: large, count: EARLY_ENTRIES_MAX + 1, ..ATTR }, root);
+        early.record_directory(&Attr { file: parent, count: EARLY_ENTRIES_MAX, ..ATTR }, large);
+        early.record_directory(&Attr { file: directory, ..ATTR }, parent);
+        let others = |left, parent| Some(PrefetchPlan { left, parent });
+        assert_eq!(early.plan_prefetch(directory, now), None);
+        assert_eq!(early.plan_prefetch(directory, now + BURST_GAP_MAX / 2), others(4, Some(parent)));
+        assert_eq!(early.plan_prefetch(parent, now + BURST_GAP_MAX), others(16, None));
+        assert_eq!(early.plan_prefetch(directory, now + BURST_GAP_MAX), others(64, Some(parent)));
+        assert_eq!(early.plan_prefetch(directory, now + BURST_GAP_MAX), others(64, Some(parent)));
+        assert_eq!(early.plan_prefetch(directory, now + 3 * BURST_GAP_MAX), None, "that is another task");
     }
 }

@@ -2,7 +2,7 @@
 //! version control. This holds only with write-behind, while the directory is delegated to this mount: then no other client
 //! can have opened the file.
 
-use crate::handles::early_reads::EARLY_BYTES;
+use crate::handles::early_reads::PREFETCH_BYTES;
 use bytes::Bytes;
 use common::FileId;
 use parking_lot::Mutex;
@@ -17,14 +17,14 @@ const FILES_MAX: usize = 32 << 10;
 struct State {
     files: HashMap<FileId, Vec<u8>>,
     /// The eviction queue. It can contain duplicates, and files that are already evicted.
-    order: VecDeque<FileId>,
+    eviction_queue: VecDeque<FileId>,
     bytes: usize,
 }
 
 impl State {
-    fn trim(&mut self) {
-        while self.bytes > BYTES_MAX || self.order.len() > FILES_MAX {
-            let Some(oldest) = self.order.pop_front() else { return };
+    fn evict(&mut self) {
+        while self.bytes > BYTES_MAX || self.eviction_queue.len() > FILES_MAX {
+            let Some(oldest) = self.eviction_queue.pop_front() else { return };
             self.forget(oldest);
         }
     }
@@ -45,18 +45,18 @@ impl NewContents {
     pub fn created(&self, file: FileId) {
         let mut state = self.0.lock();
         state.files.insert(file, vec![]);
-        state.order.push_back(file);
-        state.trim();
+        state.eviction_queue.push_back(file);
+        state.evict();
     }
 
     /// Appends a sequential write to the cached contents. Any other write evicts the file.
     pub fn written(&self, file: FileId, offset: u64, data: &[u8]) {
         let mut state = self.0.lock();
         let Some(contents) = state.files.get_mut(&file) else { return };
-        if offset == contents.len() as u64 && contents.len() + data.len() <= EARLY_BYTES as usize {
+        if offset == contents.len() as u64 && contents.len() + data.len() <= PREFETCH_BYTES as usize {
             contents.extend_from_slice(data);
             state.bytes += data.len();
-            state.trim();
+            state.evict();
         } else {
             state.forget(file);
         }
@@ -79,8 +79,8 @@ impl NewContents {
         let contents = Bytes::copy_from_slice(contents);
         // Evict this file first, since the kernel now caches it. Otherwise the copies of a tree would evict
         // the files that are yet to be copied.
-        state.order.push_front(file);
-        state.trim();
+        state.eviction_queue.push_front(file);
+        state.evict();
         Some(contents)
     }
 }

@@ -2,9 +2,9 @@
 //! `cp -p` and others set them by three calls, each of which would be an entry of the Raft log. The mount
 //! answers these calls itself, and sends the attributes to the masters in one request while the file's data
 //! is flushed. It sends them earlier if a program on this machine asks for the file or does anything else to
-//! it, and after `LATE` in any case.
+//! it, and after `DEFER_MAX` in any case.
 
-use crate::kernel::attr::{nanos, written_at};
+use crate::kernel::attr::{apply_write_time, nanos};
 use crate::kernel::{EntryName, Outcome};
 use crate::pending::Pending;
 use client::{Attr, Changes, SetTime};
@@ -21,14 +21,14 @@ use tokio::task::JoinHandle;
 /// The bits of a mode that let the group and all others read.
 const READ_BY_ALL: u32 = 0o044;
 /// The attributes are sent after this time, even if the file is not closed yet.
-const LATE: Duration = Duration::from_millis(10);
+const DEFER_MAX: Duration = Duration::from_millis(10);
 /// Setting identical attributes within this time of the last change is skipped, and leaves the ctime as it
 /// is.
-const MOMENT: Duration = Duration::from_millis(100);
+const NO_OP_WINDOW: Duration = Duration::from_millis(100);
 /// Maximum of new files that are open. For further ones, each change is sent at once.
-const NEW_MAX: usize = 1024;
+const NEW_FILES_MAX: usize = 1024;
 /// The time at which attributes were sent is remembered for this long, since an older answer can still arrive.
-const SENT_KEPT: Duration = Duration::from_secs(2);
+const SENT_AT_RETENTION: Duration = Duration::from_secs(2);
 /// Old entries of `sent_at` are purged whenever its size is a multiple of this.
 const SENT_CLEANUP_EVERY: usize = 1024;
 
@@ -36,7 +36,7 @@ const SENT_CLEANUP_EVERY: usize = 1024;
 /// writes.
 #[derive(Default)]
 pub struct DeferredAttrs {
-    files: Mutex<HashMap<FileId, Arc<New>>>,
+    files: Mutex<HashMap<FileId, Arc<NewFile>>>,
     /// Number of files with changes that the masters have not got. It is mostly 0, and then requests need not
     /// take the lock.
     unsent_files: AtomicUsize,
@@ -44,9 +44,9 @@ pub struct DeferredAttrs {
     sent_at: Mutex<HashMap<FileId, Instant>>,
 }
 
-struct New {
+struct NewFile {
     /// The thread that created the file, and the file's only name.
-    maker: u32,
+    creator_thread: u32,
     place: EntryName,
     has_unsent: AtomicBool,
     state: AsyncMutex<DeferredState>,
@@ -60,12 +60,12 @@ struct DeferredState {
     /// The request in flight with earlier changes, if any.
     sending: Option<JoinHandle<()>>,
     /// Whether the deferral has ended for this file.
-    is_over: bool,
+    has_ended: bool,
 }
 
 impl DeferredState {
     fn of(attr: Attr) -> DeferredState {
-        DeferredState { attr, changes: None, sending: None, is_over: false }
+        DeferredState { attr, changes: None, sending: None, has_ended: false }
     }
 
     /// Whether a call sets only attributes that the file has, shortly after its last change: `rsync` sets on
@@ -79,11 +79,11 @@ impl DeferredState {
             && gid.is_none_or(|gid| gid == attr.gid)
             && is_at(atime, attr.atime_ns)
             && is_at(mtime, attr.mtime_ns)
-            && now_ns.saturating_sub(attr.ctime_ns) < MOMENT.as_nanos() as i64
+            && now_ns.saturating_sub(attr.ctime_ns) < NO_OP_WINDOW.as_nanos() as i64
     }
 
     /// Adds changes to those that will be sent to the masters.
-    fn take(&mut self, changes: Changes, now_ns: i64) {
+    fn merge(&mut self, changes: Changes, now_ns: i64) {
         let Changes { mode, uid, gid, atime, mtime } = changes;
         let attr = &mut self.attr;
         attr.mode = mode.map_or(attr.mode, |mode| mode & 0o7777);
@@ -106,7 +106,7 @@ impl DeferredState {
     }
 }
 
-impl New {
+impl NewFile {
     /// Sends the unsent changes through `send`, and waits for the reply. Also returns whether there were any.
     /// If the caller is cancelled meanwhile (as in `Mount::entries`), the next caller waits for the same
     /// request: a second request could undo other clients' changes.
@@ -131,18 +131,18 @@ impl New {
 }
 
 impl DeferredAttrs {
-    /// Starts the deferral for a file that the thread `maker` has created and opened. An unidentified thread
+    /// Starts the deferral for a file that the thread `creator_thread` has created and opened. An unidentified thread
     /// (0) gets none.
-    pub fn on_created(&self, attr: Attr, place: EntryName, maker: u32) {
+    pub fn on_created(&self, attr: Attr, place: EntryName, creator_thread: u32) {
         let mut files = self.files.lock();
-        if maker == 0 || files.len() >= NEW_MAX {
+        if creator_thread == 0 || files.len() >= NEW_FILES_MAX {
             return;
         }
         let file = attr.file;
         let deferred = AsyncMutex::new(DeferredState::of(attr));
         files.insert(
             file,
-            Arc::new(New { maker, place, has_unsent: AtomicBool::new(false), state: deferred }),
+            Arc::new(NewFile { creator_thread, place, has_unsent: AtomicBool::new(false), state: deferred }),
         );
     }
 
@@ -152,7 +152,7 @@ impl DeferredAttrs {
         files.iter().find_map(|(file, new)| (new.place == *place).then_some(*file))
     }
 
-    fn get(&self, file: FileId) -> Option<Arc<New>> {
+    fn get(&self, file: FileId) -> Option<Arc<NewFile>> {
         self.files.lock().get(&file).cloned()
     }
 
@@ -173,21 +173,21 @@ impl DeferredAttrs {
     }
 
     /// Whether the masters' answer to a request that was sent at this time may lack changes made here before.
-    pub fn is_newer(&self, file: FileId, asked: Instant) -> bool {
-        let was_sent_since = || self.sent_at.lock().get(&file).is_some_and(|sent| *sent >= asked);
+    pub fn is_newer(&self, file: FileId, requested_at: Instant) -> bool {
+        let was_sent_since = || self.sent_at.lock().get(&file).is_some_and(|sent| *sent >= requested_at);
         self.has_unsent(file) || was_sent_since()
     }
 
     fn record_sent(&self, file: FileId, now: Instant) {
         let mut sent_at = self.sent_at.lock();
         if sent_at.len() >= SENT_CLEANUP_EVERY && sent_at.len().is_multiple_of(SENT_CLEANUP_EVERY) {
-            sent_at.retain(|_, at| now.duration_since(*at) < SENT_KEPT);
+            sent_at.retain(|_, at| now.duration_since(*at) < SENT_AT_RETENTION);
         }
         sent_at.insert(file, now);
     }
 
-    fn end(&self, file: FileId, new: &New, deferred: &mut DeferredState) {
-        deferred.is_over = true;
+    fn end(&self, file: FileId, new: &NewFile, deferred: &mut DeferredState) {
+        deferred.has_ended = true;
         self.files.lock().remove(&file);
         if new.has_unsent.swap(false, Ordering::AcqRel) {
             self.unsent_files.fetch_sub(1, Ordering::AcqRel);
@@ -201,7 +201,7 @@ impl DeferredAttrs {
         if deferred.changes.is_none() && deferred.sending.is_none() {
             self.end(file, &new, &mut deferred);
         }
-        deferred.is_over
+        deferred.has_ended
     }
 }
 
@@ -214,7 +214,7 @@ impl Pending {
         changes: Changes,
         thread: u32,
     ) -> Outcome<Option<Attr>> {
-        let Some(new) = self.new_files.get(id).filter(|new| new.maker == thread) else {
+        let Some(new) = self.new_files.get(id).filter(|new| new.creator_thread == thread) else {
             return Ok(None);
         };
         // A change to the current time is not deferred, since the masters use their own clock for it.
@@ -225,17 +225,17 @@ impl Pending {
         }
         let here = file.known().await?;
         let mut deferred = new.state.lock().await;
-        if deferred.is_over {
+        if deferred.has_ended {
             return Ok(None);
         }
         let now_ns = nanos(SystemTime::now());
         if !deferred.changes_nothing(&changes, now_ns) {
-            deferred.take(changes, now_ns);
+            deferred.merge(changes, now_ns);
             if !new.has_unsent.swap(true, Ordering::AcqRel) {
                 self.new_files.unsent_files.fetch_add(1, Ordering::AcqRel);
                 let pending = self.clone();
                 tokio::spawn(async move {
-                    tokio::time::sleep(LATE).await;
+                    tokio::time::sleep(DEFER_MAX).await;
                     pending.send_deferred(id).await;
                 });
             }
@@ -243,7 +243,7 @@ impl Pending {
         let mut attr = deferred.attr.clone();
         if let Some((length, written)) = here {
             attr.length = length;
-            written_at(&mut attr, written.map(nanos));
+            apply_write_time(&mut attr, written.map(nanos));
         }
         Ok(Some(attr))
     }
@@ -292,10 +292,10 @@ mod tests {
     fn later_changes_are_merged_with_earlier_ones() {
         let mut state = DeferredState::of(Attr { ctime_ns: 5, ..ATTR });
         let keep = Changes::default();
-        state.take(Changes { mtime: SetTime::At(3), ..keep }, 4);
+        state.merge(Changes { mtime: SetTime::At(3), ..keep }, 4);
         assert_eq!((state.attr.mtime_ns, state.attr.atime_ns, state.attr.ctime_ns), (3, 0, 5));
-        state.take(Changes { uid: Some(7), mode: Some(0o100644), ..keep }, 6);
-        state.take(Changes { mode: Some(0o600), atime: SetTime::At(9), ..keep }, 7);
+        state.merge(Changes { uid: Some(7), mode: Some(0o100644), ..keep }, 6);
+        state.merge(Changes { mode: Some(0o600), atime: SetTime::At(9), ..keep }, 7);
         assert_eq!((state.attr.mode, state.attr.uid, state.attr.gid, state.attr.ctime_ns), (0o600, 7, 0, 7));
         let Changes { mode, uid, gid, atime, mtime } = state.changes.unwrap();
         assert_eq!((mode, uid, gid), (Some(0o600), Some(7), None));
@@ -307,7 +307,7 @@ mod tests {
         let (attrs, keep) = (DeferredAttrs::default(), Changes::default());
         attrs.on_created(ATTR, (FileId(1), b"a".to_vec()), 3);
         let new = attrs.get(ATTR.file).unwrap();
-        new.state.lock().await.take(Changes { mode: Some(0o600), ..keep }, 6);
+        new.state.lock().await.merge(Changes { mode: Some(0o600), ..keep }, 6);
         let (sent, answer) = (Mutex::new(vec![]), Arc::new(Notify::new()));
         let send = |changes: Changes| {
             sent.lock().push(changes.mode);
@@ -328,7 +328,7 @@ mod tests {
         let mode = |mode| Changes { mode: Some(mode), ..Changes::default() };
         assert!(state.changes_nothing(&mode(0o100600), 6) && !state.changes_nothing(&mode(0o640), 6));
         assert!(
-            !state.changes_nothing(&mode(0o600), 5 + MOMENT.as_nanos() as i64),
+            !state.changes_nothing(&mode(0o600), 5 + NO_OP_WINDOW.as_nanos() as i64),
             "the change time must be updated"
         );
         assert!(!state.changes_nothing(&Changes { mtime: SetTime::At(1), ..mode(0o600) }, 6));
@@ -337,13 +337,14 @@ mod tests {
 
     #[test]
     fn answers_from_before_the_changes_were_sent_are_outdated() {
-        let (attrs, asked) = (DeferredAttrs::default(), Instant::now());
-        let sent = asked + MOMENT;
+        let (attrs, requested_at) = (DeferredAttrs::default(), Instant::now());
+        let sent = requested_at + NO_OP_WINDOW;
         attrs.record_sent(FileId(7), sent);
-        assert!(attrs.is_newer(FileId(7), asked) && !attrs.is_newer(FileId(8), asked));
-        assert!(!attrs.is_newer(FileId(7), sent + MOMENT));
-        (0..3 * SENT_CLEANUP_EVERY as u64).for_each(|n| attrs.record_sent(FileId(100 + n), sent + SENT_KEPT));
-        assert!(!attrs.is_newer(FileId(7), asked) && attrs.is_newer(FileId(100), asked));
+        assert!(attrs.is_newer(FileId(7), requested_at) && !attrs.is_newer(FileId(8), requested_at));
+        assert!(!attrs.is_newer(FileId(7), sent + NO_OP_WINDOW));
+        (0..3 * SENT_CLEANUP_EVERY as u64)
+            .for_each(|n| attrs.record_sent(FileId(100 + n), sent + SENT_AT_RETENTION));
+        assert!(!attrs.is_newer(FileId(7), requested_at) && attrs.is_newer(FileId(100), requested_at));
     }
 
     #[test]
@@ -356,9 +357,9 @@ mod tests {
         assert_eq!((attrs.at(&place("a")), attrs.at(&place("b"))), (Some(file), None));
         let new = attrs.get(file).unwrap();
         assert!(!attrs.has_unsent(file) && attrs.try_end(file) && attrs.get(file).is_none());
-        assert!(new.state.try_lock().unwrap().is_over, "a change that waits for the lock must see this");
-        let more = (0..2 * NEW_MAX as u64).map(|n| Attr { file: FileId(n), ..ATTR });
+        assert!(new.state.try_lock().unwrap().has_ended, "a change that waits for the lock must see this");
+        let more = (0..2 * NEW_FILES_MAX as u64).map(|n| Attr { file: FileId(n), ..ATTR });
         more.for_each(|attr| attrs.on_created(attr, place("a"), 3));
-        assert_eq!(attrs.files.lock().len(), NEW_MAX);
+        assert_eq!(attrs.files.lock().len(), NEW_FILES_MAX);
     }
 }

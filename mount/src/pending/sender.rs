@@ -30,12 +30,12 @@ const END_WAIT: Duration = Duration::from_secs(2);
 /// While changes wait, the mount checks this often whether a batch is due.
 const TICK: Duration = Duration::from_millis(5);
 /// Pause after a request that the masters did not answer.
-const AGAIN: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// This client counts as removed when the masters have refused it for this long. For a moment, a master that lacks the
 /// latest log entries can refuse a valid client.
 const REMOVED_AFTER: Duration = Duration::from_secs(5);
 /// Timeout of the request that renews the delegations and polls for recalls.
-const RECALLS_LIMIT: Duration = Duration::from_secs(5);
+const RECALLS_TIMEOUT: Duration = Duration::from_secs(5);
 /// More inode numbers are reserved when fewer than this are left.
 const NUMBERS_LOW: u64 = 1024;
 /// The holder id of a mount that is not registered yet. Real ids are random.
@@ -57,16 +57,16 @@ pub struct WriteBehindSender {
     /// The chunks of new files. With the exact length, programs can read the files without asking the masters.
     chunks: Mutex<HashMap<FileId, ChunkInfo>>,
     /// Held while inodes are reserved.
-    reserving: tokio::sync::Mutex<()>,
+    reserve_lock: tokio::sync::Mutex<()>,
     /// Held shared during direct changes at the masters, and exclusively while a delegation is acquired and
     /// its directory listed.
-    pub turn: RwLock<()>,
+    pub direct_changes: RwLock<()>,
     /// Directories whose delegation was refused: when, and whether the request was only a prefetch.
     refused: Mutex<HashMap<FileId, (Instant, bool)>>,
     /// Held while delegations are requested.
-    requesting: tokio::sync::Mutex<()>,
+    request_lock: tokio::sync::Mutex<()>,
     /// Held by the task that prefetches delegations.
-    early_task: tokio::sync::Mutex<()>,
+    prefetch_lock: tokio::sync::Mutex<()>,
     predictor: Mutex<DelegationPredictor>,
     tree_removal: Mutex<TreeRemoval>,
     /// Wakes the task that sends changes.
@@ -136,11 +136,11 @@ impl WriteBehindSender {
             holder: Mutex::new(holder),
             files: Mutex::default(),
             chunks: Mutex::default(),
-            reserving: Default::default(),
-            turn: RwLock::default(),
+            reserve_lock: Default::default(),
+            direct_changes: RwLock::default(),
             refused: Mutex::default(),
-            requesting: Default::default(),
-            early_task: Default::default(),
+            request_lock: Default::default(),
+            prefetch_lock: Default::default(),
             predictor: Mutex::default(),
             tree_removal: Mutex::default(),
             wake: Notify::new(),
@@ -184,7 +184,7 @@ impl WriteBehindSender {
     }
 
     /// Wakes the sending task. Call this after queueing a change.
-    pub fn changed(&self) {
+    pub fn notify_queued(&self) {
         self.wake.notify_one();
     }
 
@@ -247,7 +247,7 @@ impl WriteBehindSender {
         }
         *removed_since =
             (error.code() == Some(Code::CredentialRemoved)).then(|| was_removed.unwrap_or_else(Instant::now));
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 
     /// Called when the masters have a new file's name. Unpins the file, after reporting its length if
@@ -280,14 +280,14 @@ impl WriteBehindSender {
     }
 
     async fn return_directories(&self, directories: Vec<FileId>) {
-        const AT_ONCE: usize = 1024;
+        const BATCH_MAX: usize = 1024;
         // Return recalled and idle directories separately: the masters do not delegate a recalled one again
         // for a while.
         let recalled = self.core().is_wanted(directories[0]);
         let directories: Vec<FileId> = {
             let core = self.core();
             let alike = directories.into_iter().filter(|directory| core.is_wanted(*directory) == recalled);
-            alike.take(AT_ONCE).collect()
+            alike.take(BATCH_MAX).collect()
         };
         self.forget_contents();
         self.client.drop_in_kernel(&directories).await;
@@ -296,7 +296,7 @@ impl WriteBehindSender {
         match self.client.delegation(request).await {
             Ok(_) => self.core().returned(&directories),
             Err(error) if error.code() == Some(Code::ClientEnded) => self.lose(holder, &error),
-            Err(_) => tokio::time::sleep(AGAIN).await,
+            Err(_) => tokio::time::sleep(RETRY_DELAY).await,
         }
     }
 
@@ -305,7 +305,7 @@ impl WriteBehindSender {
         while !self.is_lost.load(Ordering::Acquire) {
             let sent = boot_time();
             let holder = self.holder();
-            match self.client.delegation_recalls(holder, Instant::now() + RECALLS_LIMIT).await {
+            match self.client.delegation_recalls(holder, Instant::now() + RECALLS_TIMEOUT).await {
                 Ok(recalls) => {
                     let now = boot_time();
                     let mut core = self.core();
@@ -320,9 +320,9 @@ impl WriteBehindSender {
                 Err(_) if self.is_ending.load(Ordering::Acquire) => return,
                 Err(error) if error.code() == Some(Code::ClientEnded) => {
                     self.lose(holder, &error);
-                    self.begin_anew().await;
+                    self.register_again().await;
                 }
-                Err(_) => tokio::time::sleep(AGAIN).await,
+                Err(_) => tokio::time::sleep(RETRY_DELAY).await,
             }
         }
     }
@@ -352,14 +352,14 @@ impl WriteBehindSender {
         self.wake.notify_one();
     }
 
-    async fn begin_anew(&self) {
+    async fn register_again(&self) {
         while !self.is_lost.load(Ordering::Acquire) {
             match self.client.begin_delegations(self.name.clone()).await {
                 Ok(holder) => {
                     *self.holder.lock() = holder;
                     return;
                 }
-                Err(_) => tokio::time::sleep(AGAIN).await,
+                Err(_) => tokio::time::sleep(RETRY_DELAY).await,
             }
         }
     }
@@ -386,7 +386,7 @@ impl WriteBehindSender {
 
     /// Waits until the masters have all changes up to number `change`. If `losses` has changed without an
     /// error, the delegations were lost with nothing unsent, and the numbering has restarted.
-    async fn send_to(&self, change: u64, losses: u64) -> Outcome<()> {
+    async fn flush_up_to(&self, change: u64, losses: u64) -> Outcome<()> {
         self.wait(|core, _| core.losses() != losses || core.is_sent(change)).await
     }
 
@@ -424,7 +424,7 @@ impl WriteBehindSender {
     }
 
     /// Waits until the masters have all changes that affect these inodes.
-    pub async fn send_for(&self, inodes: &[FileId]) -> Outcome<()> {
+    pub async fn flush_inodes(&self, inodes: &[FileId]) -> Outcome<()> {
         let (last, losses) = {
             let core = self.core();
             if !inodes.iter().any(|inode| core.is_pending(*inode)) {
@@ -432,7 +432,7 @@ impl WriteBehindSender {
             }
             (core.last_change(), core.losses())
         };
-        self.send_to(last, losses).await
+        self.flush_up_to(last, losses).await
     }
 
     /// Waits until the masters have everything.
@@ -441,7 +441,7 @@ impl WriteBehindSender {
             let core = self.core();
             (core.last_change(), core.losses())
         };
-        self.send_to(last, losses).await
+        self.flush_up_to(last, losses).await
     }
 
     pub fn remember_chunk(&self, file: FileId, chunk: ChunkInfo) {
@@ -464,7 +464,7 @@ impl WriteBehindSender {
     }
 
     /// Sends the bytes of a closed file. Its name follows when all replicas have them.
-    pub fn finish_file(self: &Arc<Self>, file: FileId) {
+    pub fn flush_closed_file(self: &Arc<Self>, file: FileId) {
         let Some(open) = self.handles.get(file) else { return };
         let sender = self.clone();
         client::begin(&tokio::runtime::Handle::current(), async move {

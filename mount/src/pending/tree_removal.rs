@@ -5,7 +5,7 @@ use common::FileId;
 use std::time::{Duration, Instant};
 
 /// A tree removal counts as over after this time without a removed name.
-const PAUSE: Duration = Duration::from_millis(200);
+const IDLE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The thread that has last removed a directory.
 #[derive(Default)]
@@ -21,7 +21,7 @@ struct Remover {
 
 impl TreeRemoval {
     fn remover(&mut self, now: Instant) -> Option<&mut Remover> {
-        self.0.as_mut().filter(|remover| now.duration_since(remover.last) < PAUSE)
+        self.0.as_mut().filter(|remover| now.duration_since(remover.last) < IDLE_TIMEOUT)
     }
 
     pub fn on_removed(&mut self, thread: u32, is_directory: bool, now: Instant) {
@@ -38,7 +38,7 @@ impl TreeRemoval {
     }
 
     /// Whether a directory is listed only to remove what is in it.
-    pub fn is_next(&mut self, directory: FileId, now: Instant) -> bool {
+    pub fn is_being_removed(&mut self, directory: FileId, now: Instant) -> bool {
         self.remover(now).is_some_and(|remover| remover.entered == Some(directory))
     }
 }
@@ -53,10 +53,16 @@ mod tests {
         removal.on_removed(7, false, now);
         assert!(!removal.on_entered(7, next, now), "that was a file");
         removal.on_removed(7, true, now);
-        assert!(!removal.on_entered(8, next, now) && !removal.is_next(next, now), "that is another thread");
-        removal.on_removed(7, false, now + PAUSE / 2);
-        assert!(removal.on_entered(7, next, now + PAUSE));
-        assert!(removal.is_next(next, now + PAUSE) && !removal.is_next(FileId(3), now + PAUSE));
-        assert!(!removal.on_entered(7, next, now + 2 * PAUSE), "it has paused");
+        assert!(
+            !removal.on_entered(8, next, now) && !removal.is_being_removed(next, now),
+            "that is another thread"
+        );
+        removal.on_removed(7, false, now + IDLE_TIMEOUT / 2);
+        assert!(removal.on_entered(7, next, now + IDLE_TIMEOUT));
+        assert!(
+            removal.is_being_removed(next, now + IDLE_TIMEOUT)
+                && !removal.is_being_removed(FileId(3), now + IDLE_TIMEOUT)
+        );
+        assert!(!removal.on_entered(7, next, now + 2 * IDLE_TIMEOUT), "it has paused");
     }
 }

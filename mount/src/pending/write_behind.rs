@@ -3,7 +3,7 @@
 //! delayed, such as hard links between directories.
 
 use crate::handles::is_writer;
-use crate::kernel::attr::{Ttls, duration, nanos, written_at};
+use crate::kernel::attr::{Ttls, apply_write_time, duration, nanos};
 use crate::kernel::{EntryName, EntryNameRef, Outcome};
 use crate::pending::new_contents::NewContents;
 use crate::pending::sender::WriteBehindSender;
@@ -18,7 +18,7 @@ use std::time::{Instant, SystemTime};
 
 /// The kernel's TTL for names in delegated directories. They are invalidated before the delegation is
 /// returned.
-const DELEGATED: Span = Span::from_ms(CACHE_MS);
+const DELEGATED_TTL: Span = Span::from_ms(CACHE_MS);
 
 fn now_ns() -> i64 {
     nanos(SystemTime::now())
@@ -32,51 +32,51 @@ fn outcome_of<T>(outcome: Local<T>) -> Outcome<Option<T>> {
     }
 }
 
-fn place(entry: &EntryName) -> Place {
+fn to_place(entry: &EntryName) -> Place {
     Place { directory: entry.0, name: entry.1.clone() }
 }
 
 impl Pending {
     /// Evaluates a predicate on the write-behind state. Returns `false` without write-behind.
-    fn ask(&self, question: impl FnOnce(&mut WriteBehind) -> bool) -> bool {
-        self.sender.as_ref().is_some_and(|sender| question(&mut sender.core()))
+    fn query(&self, predicate: impl FnOnce(&mut WriteBehind) -> bool) -> bool {
+        self.sender.as_ref().is_some_and(|sender| predicate(&mut sender.core()))
     }
 
     /// Whether a directory is delegated to this mount.
     pub fn holds(&self, directory: FileId) -> bool {
-        self.ask(|core| core.holds(directory, boot_time()))
+        self.query(|core| core.holds(directory, boot_time()))
     }
 
     /// Whether the masters lack a delayed change of an inode.
     pub fn has_delayed_change(&self, inode: FileId) -> bool {
-        self.ask(|core| core.is_pending(inode))
+        self.query(|core| core.is_pending(inode))
     }
 
     /// Whether an inode is a directory that has been delegated to this mount since then, or a file in one.
     pub fn is_delegated(&self, inode: FileId, since: Time) -> bool {
-        self.ask(|core| core.holds_since(inode, since, boot_time()))
+        self.query(|core| core.holds_since(inode, since, boot_time()))
     }
 
     /// Whether the masters must have the changes of a file before a program writes to it up to `end`.
     pub fn must_send_before_write(&self, file: FileId, end: u64) -> bool {
-        self.ask(|core| core.must_send_before_write(file, end))
+        self.query(|core| core.must_send_before_write(file, end))
     }
 
     /// Whether the name of a new file is still queued for the masters.
     pub fn has_unsent_name(&self, file: FileId) -> bool {
-        self.ask(|core| core.has_unsent_name(file))
+        self.query(|core| core.has_unsent_name(file))
     }
 
     /// Whether a program has written to a new file since its last close.
     pub fn is_written_since_close(&self, file: FileId) -> bool {
-        self.ask(|core| core.has_open_bytes(file))
+        self.query(|core| core.has_open_bytes(file))
     }
 
     /// Prepares a hard link at the masters: stops delaying changes of the inode, and flushes the queued ones.
     pub async fn on_linked(&self, inode: FileId) -> Outcome<()> {
         let Some(sender) = &self.sender else { return Ok(()) };
         sender.core().linked(inode);
-        sender.send_for(&[inode]).await
+        sender.flush_inodes(&[inode]).await
     }
 
     /// Updates the length and times in `attr` from the open file, if there is one.
@@ -87,7 +87,7 @@ impl Pending {
             && let Some((length, written)) = file.known().await?
         {
             attr.length = length;
-            written_at(&mut attr, written.map(nanos));
+            apply_write_time(&mut attr, written.map(nanos));
         }
         Ok(attr)
     }
@@ -103,7 +103,7 @@ impl Pending {
     pub fn delegated_ttls(&self, place: Option<EntryNameRef>, inode: FileId) -> Ttls {
         let Some(sender) = &self.sender else { return Ttls::default() };
         let (now, mut core) = (boot_time(), sender.core());
-        let until: Time = core.valid_until().min(now + DELEGATED);
+        let until: Time = core.valid_until().min(now + DELEGATED_TTL);
         let left = duration(until.since(now));
         let mut ttls = Ttls::default();
         if let Some((directory, name)) = place.filter(|(directory, _)| core.holds(*directory, now)) {
@@ -147,15 +147,16 @@ impl Pending {
     /// Reports a looked-up directory to the predictor, since its delegation may be needed soon.
     pub fn on_directory_found(&self, directory: &Attr, parent: FileId) {
         if let Some(sender) = &self.sender {
-            sender.predictor().found(directory, parent);
+            sender.predictor().record_directory(directory, parent);
         }
     }
 
     /// Whether a delegated directory is listed only to remove what is in it.
     pub fn is_being_removed(&self, directory: FileId) -> bool {
-        let is_next =
-            |sender: &Arc<WriteBehindSender>| sender.tree_removal().is_next(directory, Instant::now());
-        self.sender.as_ref().is_some_and(is_next) && self.holds(directory)
+        let is_being_removed = |sender: &Arc<WriteBehindSender>| {
+            sender.tree_removal().is_being_removed(directory, Instant::now())
+        };
+        self.sender.as_ref().is_some_and(is_being_removed) && self.holds(directory)
     }
 
     /// Lists a delegated directory, if no other client can have changed what is requested.
@@ -186,7 +187,7 @@ impl Pending {
     ) -> Outcome<Option<T>> {
         let Some(sender) = self.queue_for(directory).await? else { return Ok(None) };
         let changed = outcome_of(change(&mut sender.core()))?;
-        Ok(changed.inspect(|_| sender.changed()))
+        Ok(changed.inspect(|_| sender.notify_queued()))
     }
 
     /// Creates a directory, a symlink or an empty file.
@@ -197,7 +198,7 @@ impl Pending {
         mode: u32,
         owner: Owner,
     ) -> Outcome<Option<Attr>> {
-        self.try_delay(name.0, |core| core.make(place(name), node, (mode, owner), boot_time(), now_ns()))
+        self.try_delay(name.0, |core| core.make(to_place(name), node, (mode, owner), boot_time(), now_ns()))
             .await
     }
 
@@ -207,7 +208,8 @@ impl Pending {
         is_directory: bool,
         thread: u32,
     ) -> Outcome<Option<()>> {
-        let unlink = |core: &mut WriteBehind| core.unlink(place(name), is_directory, boot_time(), now_ns());
+        let unlink =
+            |core: &mut WriteBehind| core.unlink(to_place(name), is_directory, boot_time(), now_ns());
         let removed = self.try_delay(name.0, unlink).await?;
         if let Some(sender) = self.sender.as_ref().filter(|_| removed.is_some()) {
             sender.tree_removal().on_removed(thread, is_directory, Instant::now());
@@ -220,7 +222,7 @@ impl Pending {
         if !self.sender.as_ref().is_some_and(|sender| sender.can_link()) || !self.holds(name.0) {
             return Ok(None);
         }
-        match self.try_delay(name.0, |core| core.link(file, place(name), boot_time(), now_ns())).await? {
+        match self.try_delay(name.0, |core| core.link(file, to_place(name), boot_time(), now_ns())).await? {
             Some(attr) => self.with_open_file(attr).await.map(Some),
             None => Ok(None),
         }
@@ -239,8 +241,9 @@ impl Pending {
         if self.queue_for(old.0).await?.is_none() {
             return Ok(None);
         }
-        let rename =
-            |core: &mut WriteBehind| core.rename(place(old), place(new), replace, boot_time(), now_ns());
+        let rename = |core: &mut WriteBehind| {
+            core.rename(to_place(old), to_place(new), replace, boot_time(), now_ns())
+        };
         Ok(self.try_delay(new.0, rename).await?.map(|(moved, _)| moved))
     }
 
@@ -266,8 +269,13 @@ impl Pending {
         }
         // Without a reserved file, the masters create one, or refuse with the reason.
         let Some((reserved, chunk)) = sender.take_file(name.0).await else { return Ok(None) };
-        let made =
-            outcome_of(sender.core().make_file(place(name), reserved, (mode, owner), boot_time(), now_ns()))?;
+        let made = outcome_of(sender.core().make_file(
+            to_place(name),
+            reserved,
+            (mode, owner),
+            boot_time(),
+            now_ns(),
+        ))?;
         let Some(attr) = made else { return Ok(None) };
         sender.remember_chunk(reserved.file, chunk.clone());
         sender.contents.created(reserved.file);
@@ -282,7 +290,7 @@ impl Pending {
             // Another program has waited for this change, so the masters have it already.
             self.handles.unpin(file);
         }
-        sender.changed();
+        sender.notify_queued();
     }
 
     /// Queues a change of attributes other than the length. If the inode's attributes are not known locally,
@@ -304,7 +312,7 @@ impl Pending {
                     // If this fails, so does the change below.
                     let _ = sender.may_change(parent).await;
                 }
-                sender.send_for(&[inode]).await?;
+                sender.flush_inodes(&[inode]).await?;
                 if !sender.core().knows(inode) {
                     return Ok(None);
                 }
@@ -324,7 +332,7 @@ impl Pending {
         let change = AttrChange { mode, uid, gid, atime, mtime };
         let changed = outcome_of(sender.core().set_attr(inode, change, known, boot_time(), now_ns()))?;
         let Some(attr) = changed else { return Ok(None) };
-        sender.changed();
+        sender.notify_queued();
         self.with_open_file(attr).await.map(Some)
     }
 
@@ -333,7 +341,7 @@ impl Pending {
         let Some(sender) = &self.sender else { return Ok(None) };
         let attr = self.delegated_attr(file).await?.filter(|attr| attr.kind == FileKind::File);
         let Some(attr) = attr.filter(|_| !is_writer(handle) || sender.core().opens_to_write(file)) else {
-            sender.send_for(&[file]).await?;
+            sender.flush_inodes(&[file]).await?;
             return Ok(None);
         };
         let chunk = sender.chunk(file, attr.length, attr.chunk_bytes);
@@ -373,8 +381,8 @@ impl Pending {
     /// the data is then flushed in the background, followed by the name.
     pub fn try_close_delayed(&self, file: FileId) -> bool {
         // While the queue is backed up, `close` waits, too, and so reports a write that has already failed.
-        let is_delayed = self.ask(|core| !core.is_full(boot_time()) && core.closes_later(file));
-        self.sender.iter().filter(|_| is_delayed).for_each(|sender| sender.finish_file(file));
+        let is_delayed = self.query(|core| !core.is_full(boot_time()) && core.closes_later(file));
+        self.sender.iter().filter(|_| is_delayed).for_each(|sender| sender.flush_closed_file(file));
         is_delayed
     }
 }

@@ -18,20 +18,20 @@ use tokio::sync::Semaphore;
 /// kernel's background request slots, which the reads and write-backs that block an invalidation also need.
 static WAITING_WRITES: Semaphore = Semaphore::const_new(crate::BACKGROUND_MAX as usize / 2);
 /// Timeout of the invalidation for a direct write that gets no permit from `WAITING_WRITES`.
-const CROWDED_DROP_WAIT: Duration = Duration::from_secs(1);
+const CONGESTED_INVALIDATION_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout of the invalidation for a buffered write. Such a write keeps its last page locked if that page was
 /// not cached, which the mount cannot know. The page is not stale, and its invalidation blocks until the
 /// reply.
-const BUFFERED_DROP_WAIT: Duration = Duration::from_millis(50);
+const BUFFERED_INVALIDATION_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Waits for the page invalidation of a write. Times out if the invalidation seems blocked by the write
 /// itself; it then continues in the background.
-async fn wait_for_drop(path: WritePath, dropped: impl Future) {
+async fn wait_for_invalidation(path: WritePath, dropped: impl Future) {
     let permit = (path == WritePath::Direct).then(|| WAITING_WRITES.try_acquire());
     let limit = match permit {
-        None => BUFFERED_DROP_WAIT,
+        None => BUFFERED_INVALIDATION_TIMEOUT,
         Some(Ok(_)) => Duration::MAX,
-        Some(Err(_)) => CROWDED_DROP_WAIT,
+        Some(Err(_)) => CONGESTED_INVALIDATION_TIMEOUT,
     };
     let _ = tokio::time::timeout(limit, dropped).await;
 }
@@ -41,7 +41,7 @@ pub fn measured(attr: &Attr, age: Age) -> Measured {
 }
 
 /// Tracks a local change of a file's data until the kernel gets the reply.
-pub struct Writing {
+pub struct WriteGuard {
     kernel: Arc<KernelView>,
     id: FileId,
     end: u64,
@@ -49,16 +49,16 @@ pub struct Writing {
     is_written: bool,
 }
 
-impl Writing {
+impl WriteGuard {
     /// Records the actual end offset of a write that may have been short.
-    pub fn ended_at(mut self, end: u64) -> Writing {
+    pub fn ended_at(mut self, end: u64) -> WriteGuard {
         self.end = end;
         self
     }
 
     /// Marks the data as visible to reads. Returns the invalidation of stale pages, if any, which must finish
     /// before the reply.
-    pub fn written(mut self) -> Option<impl Future<Output = ()> + Send> {
+    pub fn commit(mut self) -> Option<impl Future<Output = ()> + Send> {
         let written = |view: &mut FileView| view.written(boot_time(), self.end, self.path);
         let stale = self.kernel.inodes.view(self.id, written).flatten();
         self.is_written = true;
@@ -66,24 +66,24 @@ impl Writing {
         let (start, len) = (stale.range.start as i64, (stale.range.end - stale.range.start) as i64);
         Some(async move {
             let dropped = tokio::spawn(async move {
-                kernel.drop_pages(id, start, len).await;
+                kernel.invalidate_pages(id, start, len).await;
                 kernel.inodes.view(id, |view| view.dropped(&stale));
             });
-            wait_for_drop(self.path, dropped).await;
+            wait_for_invalidation(self.path, dropped).await;
             drop(self);
         })
     }
 
     /// Commits the write and waits for its invalidation, unless the write has failed.
-    pub async fn finish<T>(writing: Option<Writing>, outcome: Outcome<T>) -> Outcome<T> {
-        if let Some(dropped) = writing.filter(|_| outcome.is_ok()).and_then(Writing::written) {
+    pub async fn finish<T>(writing: Option<WriteGuard>, outcome: Outcome<T>) -> Outcome<T> {
+        if let Some(dropped) = writing.filter(|_| outcome.is_ok()).and_then(WriteGuard::commit) {
             dropped.await;
         }
         outcome
     }
 }
 
-impl Drop for Writing {
+impl Drop for WriteGuard {
     fn drop(&mut self) {
         let end = self.is_written.then_some(self.end);
         self.kernel.inodes.view(self.id, |view| view.end_write(end));
@@ -91,34 +91,40 @@ impl Drop for Writing {
 }
 
 /// Tracks a write that replaces data, until no cached page can hide or undo it.
-pub struct Overwriting {
+pub struct OverwriteGuard {
     kernel: Arc<KernelView>,
     id: FileId,
     path: WritePath,
     write: Overwrite,
 }
 
-impl Overwriting {
+impl OverwriteGuard {
     /// Makes the kernel write back and invalidate its pages in the range of the write.
-    pub async fn drop_pages(&mut self) {
+    pub async fn invalidate_pages(&mut self) {
         let stale = self.kernel.inodes.view(self.id, |view| view.must_drop_for(&mut self.write)).flatten();
         if let Some(Range { start, end }) = stale {
-            wait_for_drop(self.path, self.kernel.drop_pages(self.id, start as i64, (end - start) as i64))
-                .await;
+            wait_for_invalidation(
+                self.path,
+                self.kernel.invalidate_pages(self.id, start as i64, (end - start) as i64),
+            )
+            .await;
         }
     }
 
     /// Runs `write`, and invalidates the pages in its range before and afterwards.
-    pub async fn around<T>(overwriting: Option<Overwriting>, write: impl Future<Output = T>) -> T {
+    pub async fn run_invalidating<T>(
+        overwriting: Option<OverwriteGuard>,
+        write: impl Future<Output = T>,
+    ) -> T {
         let Some(mut overwriting) = overwriting else { return write.await };
-        overwriting.drop_pages().await;
+        overwriting.invalidate_pages().await;
         let written = write.await;
-        overwriting.drop_pages().await;
+        overwriting.invalidate_pages().await;
         written
     }
 }
 
-impl Drop for Overwriting {
+impl Drop for OverwriteGuard {
     fn drop(&mut self) {
         self.kernel.inodes.view(self.id, |view| view.end_overwrite(&self.write));
     }
@@ -132,9 +138,9 @@ impl KernelView {
         id: FileId,
         range: Range<u64>,
         data: Option<Bytes>,
-    ) -> Option<Overwriting> {
+    ) -> Option<OverwriteGuard> {
         let write = self.inodes.view(id, |view| view.begin_overwrite(range, data))??;
-        Some(Overwriting { kernel: self.clone(), id, path: WritePath::Direct, write })
+        Some(OverwriteGuard { kernel: self.clone(), id, path: WritePath::Direct, write })
     }
 
     /// Call this once a buffered write is visible to reads. If a read may have raced with the write, returns
@@ -145,10 +151,10 @@ impl KernelView {
         offset: u64,
         data: &[u8],
         thread: u32,
-    ) -> Option<(Overwriting, bool)> {
+    ) -> Option<(OverwriteGuard, bool)> {
         let Overtaken { write, must_repeat } =
             self.inodes.view(id, |view| view.check_buffered(offset, data, thread))??;
-        Some((Overwriting { kernel: self.clone(), id, path: WritePath::Buffered, write }, must_repeat))
+        Some((OverwriteGuard { kernel: self.clone(), id, path: WritePath::Buffered, write }, must_repeat))
     }
 
     /// Whether the kernel may have pages that a direct write at this offset makes stale.
@@ -162,9 +168,9 @@ impl KernelView {
     }
 
     /// Registers a local change of an open file up to the offset `end`.
-    pub fn begin_write(self: &Arc<Self>, id: FileId, end: u64, path: WritePath) -> Option<Writing> {
+    pub fn begin_write(self: &Arc<Self>, id: FileId, end: u64, path: WritePath) -> Option<WriteGuard> {
         self.inodes.view(id, |view| view.begin_write(end, path))?;
-        Some(Writing { kernel: self.clone(), id, end, path, is_written: false })
+        Some(WriteGuard { kernel: self.clone(), id, end, path, is_written: false })
     }
 
     /// Replaces the length in `stat` by the length that the kernel may be given now.
@@ -187,7 +193,7 @@ impl KernelView {
 
     /// Records a file's length, fetched for a call that started at `began`. Returns `false` if the caller
     /// must fetch it again.
-    pub fn learn(&self, began: Time, attr: &Attr, age: Age) -> bool {
+    pub fn record_length(&self, began: Time, attr: &Attr, age: Age) -> bool {
         let learn = |view: &mut FileView| view.learn(boot_time(), began, &measured(attr, age));
         self.inodes.view(attr.file, learn).unwrap_or(true)
     }

@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Serializes the notifications that show the kernel remote changes of one file.
-pub type Turn = Arc<tokio::sync::Mutex<()>>;
+pub type RefreshLock = Arc<tokio::sync::Mutex<()>>;
 
 /// An inode stays until the kernel has forgotten it, and has released its handles.
 pub struct KernelInodes {
@@ -49,13 +49,13 @@ struct Inode {
     /// The journal's copy of this inode. Call `save` after each change.
     record: Record,
     /// The FUSE lookup count: replies with this inode that the kernel has not yet released by `forget`.
-    answers: u64,
+    lookups: u64,
     view: Option<Box<FileView>>,
     /// Set while the file is open.
-    turn: Option<Turn>,
+    refresh_lock: Option<RefreshLock>,
     names: Vec<Arc<EntryName>>,
     /// `None` until the inode's first name is recorded.
-    class: Option<Class>,
+    class: Option<InodeClass>,
     /// The attributes last sent to the kernel. Not kept for regular files.
     attr: Option<LastAttr>,
     /// The mode without set-id bits, if there are any to remove.
@@ -65,7 +65,7 @@ struct Inode {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Class {
+enum InodeClass {
     Regular = 1,
     Directory = 2,
     Other = 3,
@@ -98,10 +98,10 @@ impl Table {
 
     fn insert_name(&mut self, place: &EntryName, id: FileId, record: Record) {
         let Some(inode) = self.inodes.get_mut(&id) else { return };
-        if inode.class == Some(Class::Regular) {
+        if inode.class == Some(InodeClass::Regular) {
             self.unnamed.remove(&id);
             self.named.insert(id);
-        } else if inode.class == Some(Class::Directory) {
+        } else if inode.class == Some(InodeClass::Directory) {
             // The kernel moves a directory that it finds under another name.
             inode.names.drain(..).for_each(|old| _ = self.names.remove(&old));
         }
@@ -129,10 +129,10 @@ impl KernelInodes {
     }
 
     /// Changes an inode, if the kernel knows it.
-    fn change<T>(&self, id: FileId, how: impl FnOnce(&mut Inode) -> T) -> Option<T> {
+    fn change<T>(&self, id: FileId, action: impl FnOnce(&mut Inode) -> T) -> Option<T> {
         let mut table = self.table();
         let inode = table.inodes.get_mut(&id)?;
-        let changed = how(inode);
+        let changed = action(inode);
         inode.save();
         Some(changed)
     }
@@ -142,31 +142,36 @@ impl KernelInodes {
     }
 
     /// Increments the lookup count. Call this before sending a reply with the inode.
-    pub fn count_answer(&self, id: FileId) {
+    pub fn count_lookup(&self, id: FileId) {
         let mut table = self.table();
         let inode = table.inode(id);
-        inode.answers += 1;
+        inode.lookups += 1;
         inode.save();
     }
 
     /// Decrements the lookup count, as for the kernel's `forget` request.
-    pub fn forget(&self, id: FileId, answers: u64) {
-        self.release(id, |inode| inode.answers = inode.answers.saturating_sub(answers));
+    pub fn forget(&self, id: FileId, lookups: u64) {
+        self.release(id, |inode| inode.lookups = inode.lookups.saturating_sub(lookups));
     }
 
     /// Whether the kernel has this inode cached, or a reply with it is in flight.
     pub fn contains(&self, id: FileId) -> bool {
-        self.table().inodes.get(&id).is_some_and(|inode| inode.answers > 0)
+        self.table().inodes.get(&id).is_some_and(|inode| inode.lookups > 0)
     }
 
-    /// Calls `how` with the file's `FileView`, if the kernel knows the file.
-    pub fn view<T>(&self, id: FileId, how: impl FnOnce(&mut FileView) -> T) -> Option<T> {
-        self.change(id, |inode| inode.view.as_deref_mut().map(how))?
+    /// Calls `action` with the file's `FileView`, if the kernel knows the file.
+    pub fn view<T>(&self, id: FileId, action: impl FnOnce(&mut FileView) -> T) -> Option<T> {
+        self.change(id, |inode| inode.view.as_deref_mut().map(action))?
     }
 
-    /// Like `view`, but creates a missing view with this length. Call `count_answer` first.
-    pub fn view_or_new<T>(&self, id: FileId, length: u64, how: impl FnOnce(&mut FileView) -> T) -> Option<T> {
-        self.change(id, |inode| how(inode.view.get_or_insert_with(|| Box::new(FileView::new(length)))))
+    /// Like `view`, but creates a missing view with this length. Call `count_lookup` first.
+    pub fn view_or_new<T>(
+        &self,
+        id: FileId,
+        length: u64,
+        action: impl FnOnce(&mut FileView) -> T,
+    ) -> Option<T> {
+        self.change(id, |inode| action(inode.view.get_or_insert_with(|| Box::new(FileView::new(length)))))
     }
 
     /// Counts a new handle. `length` is the initial length of a file that was just created.
@@ -174,7 +179,7 @@ impl KernelInodes {
         let mut table = self.table();
         let inode = table.inode(id);
         inode.view.get_or_insert_with(|| Box::new(FileView::new(length))).add_handle();
-        inode.turn.get_or_insert_default();
+        inode.refresh_lock.get_or_insert_default();
         inode.save();
     }
 
@@ -182,17 +187,17 @@ impl KernelInodes {
         self.release(id, |inode| inode.view.iter_mut().for_each(|view| view.remove_handle(is_writer)));
     }
 
-    pub fn turn(&self, id: FileId) -> Option<Turn> {
-        self.table().inodes.get(&id)?.turn.clone()
+    pub fn refresh_lock(&self, id: FileId) -> Option<RefreshLock> {
+        self.table().inodes.get(&id)?.refresh_lock.clone()
     }
 
-    /// Lets `how` release a lookup or a handle, then removes the state that is no longer referenced.
-    fn release(&self, id: FileId, how: impl FnOnce(&mut Inode)) {
+    /// Lets `action` release a lookup or a handle, then removes the state that is no longer referenced.
+    fn release(&self, id: FileId, action: impl FnOnce(&mut Inode)) {
         let table = &mut *self.table();
         let Some(inode) = table.inodes.get_mut(&id) else { return };
-        how(inode);
+        action(inode);
         inode.save();
-        if inode.answers == 0 {
+        if inode.lookups == 0 {
             inode.names.drain(..).for_each(|name| _ = table.names.remove(&name));
             table.named.remove(&id);
             table.unnamed.remove(&id);
@@ -201,14 +206,14 @@ impl KernelInodes {
             return;
         }
         // Keep a refresh lock that a task still holds: the next handle must use the same lock.
-        inode.turn.take_if(|turn| Arc::strong_count(turn) == 1);
-        if inode.answers == 0 {
+        inode.refresh_lock.take_if(|refresh_lock| Arc::strong_count(refresh_lock) == 1);
+        if inode.lookups == 0 {
             self.set_mode(inode, 0);
             table.inodes.remove(&id);
         }
     }
 
-    /// Records a name and attributes that are sent to the kernel. Call `count_answer` first.
+    /// Records a name and attributes that are sent to the kernel. Call `count_lookup` first.
     pub fn record_name(&self, place: &EntryName, id: FileId, attr: &FileAttr) {
         let table = &mut *self.table();
         let Some(inode) = table.inodes.get_mut(&id) else { return };
@@ -216,9 +221,9 @@ impl KernelInodes {
             inode.set_attr(&table.journal, id, attr);
         }
         inode.class = Some(match attr.kind {
-            FileType::RegularFile => Class::Regular,
-            FileType::Directory => Class::Directory,
-            _ => Class::Other,
+            FileType::RegularFile => InodeClass::Regular,
+            FileType::Directory => InodeClass::Directory,
+            _ => InodeClass::Other,
         });
         inode.save();
         table.add_name(place, id);
@@ -226,7 +231,8 @@ impl KernelInodes {
 
     /// Records attributes that are sent to the kernel without a name.
     pub fn record_attr(&self, id: FileId, attr: &FileAttr) {
-        let has_attr = |inode: &&mut Inode| matches!(inode.class, Some(Class::Directory | Class::Other));
+        let has_attr =
+            |inode: &&mut Inode| matches!(inode.class, Some(InodeClass::Directory | InodeClass::Other));
         let table = &mut *self.table();
         if let Some(inode) = table.inodes.get_mut(&id).filter(has_attr) {
             inode.set_attr(&table.journal, id, attr);
@@ -259,7 +265,7 @@ impl KernelInodes {
     /// A known parent directory of an inode. `None` if the inode is a directory.
     pub fn directory_of_file(&self, id: FileId) -> Option<FileId> {
         let table = self.table();
-        let inode = table.inodes.get(&id).filter(|inode| inode.class != Some(Class::Directory))?;
+        let inode = table.inodes.get(&id).filter(|inode| inode.class != Some(InodeClass::Directory))?;
         inode.names.iter().map(|name| name.0).min()
     }
 
@@ -279,7 +285,7 @@ impl KernelInodes {
     }
 
     /// Records the mode that is sent to the kernel, and which access control lists the inode has.
-    pub fn record_rights(&self, attr: &Attr) {
+    pub fn record_permissions(&self, attr: &Attr) {
         let mut table = self.table();
         let Some(inode) = table.inodes.get_mut(&attr.file) else { return };
         if attr.kind != FileKind::Directory {

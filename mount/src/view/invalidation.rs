@@ -3,7 +3,7 @@
 
 use crate::kernel::EntryName;
 use crate::kernel::attr::duration;
-use crate::kernel::connection::Offer;
+use crate::kernel::connection::InitOffer;
 use crate::kernel::isolation::Isolation;
 use crate::view::KernelView;
 use client::{Attr, KernelDrop, boot_time};
@@ -21,32 +21,32 @@ use std::time::{Duration, Instant};
 
 /// A reply that took longer than this to reach the kernel is invalidated, since its TTL would expire too
 /// late.
-const LATE: Duration = Duration::from_millis(25);
+const LATE_REPLY_AFTER: Duration = Duration::from_millis(25);
 /// Minimum time that an invalidation waits for a directory's lock. A preempted program can still use a name
 /// after its TTL.
 const LOCK_WAIT_MIN: Duration = Duration::from_millis(2);
 /// Interval between attempts to invalidate an inode whose reply is still in flight.
-const LOOK_AGAIN: Duration = Duration::from_micros(200);
+const RETRY_DELAY: Duration = Duration::from_micros(200);
 
 /// Sends FUSE notifications to the kernel.
-pub struct Kernel {
+pub struct KernelNotifier {
     notifier: Notifier,
     isolation: Arc<Isolation>,
     device: OwnedFd,
     can_expire_names: bool,
 }
 
-impl Kernel {
+impl KernelNotifier {
     /// Invalidates an inode's attributes, but not its pages. Returns whether the kernel knows the inode,
     /// which `Notifier` does not report.
-    fn drop_attr(&self, ino: INodeNo) -> bool {
+    fn invalidate_attr(&self, ino: INodeNo) -> bool {
         /// `FUSE_NOTIFY_INVAL_INODE`
-        const DROP: i32 = 2;
+        const INVAL_INODE: i32 = 2;
         const LENGTH: u32 = 40;
         let (offset, length) = (-1_i64, 0_i64);
         let mut message = Vec::with_capacity(LENGTH as usize);
         message.extend(LENGTH.to_ne_bytes());
-        message.extend(DROP.to_ne_bytes());
+        message.extend(INVAL_INODE.to_ne_bytes());
         message.extend(0_u64.to_ne_bytes());
         message.extend(ino.0.to_ne_bytes());
         message.extend(offset.to_ne_bytes());
@@ -57,7 +57,7 @@ impl Kernel {
 
 impl KernelView {
     /// Enables notifications to the kernel. Call this once the file system is mounted.
-    pub fn connect(&self, notifier: Notifier, device: impl AsFd, offer: Offer) -> io::Result<()> {
+    pub fn connect(&self, notifier: Notifier, device: impl AsFd, offer: InitOffer) -> io::Result<()> {
         let isolation = Arc::new(Isolation::new(device.as_fd()));
         let (device, can_expire_names) = (device.as_fd().try_clone_to_owned()?, offer.can_expire_names());
         if !can_expire_names {
@@ -65,7 +65,7 @@ impl KernelView {
                 "this kernel cannot expire names, so it caches none; with Linux 6.5, paths are faster"
             );
         }
-        self.kernel.get_or_init(|| Kernel { notifier, isolation, device, can_expire_names });
+        self.kernel.get_or_init(|| KernelNotifier { notifier, isolation, device, can_expire_names });
         Ok(())
     }
 
@@ -101,7 +101,7 @@ impl KernelView {
         let view = self.clone();
         let _ = tokio::task::spawn_blocking(move || {
             let Some(kernel) = view.kernel.get() else { return };
-            let unknown = files.into_iter().filter(|file| !kernel.drop_attr(view.ino(*file)));
+            let unknown = files.into_iter().filter(|file| !kernel.invalidate_attr(view.ino(*file)));
             unknown.for_each(|file| view.inodes.forget(file, u64::MAX));
         })
         .await;
@@ -116,17 +116,17 @@ impl KernelView {
         // must serve those writes.
         let attrs = tokio::task::spawn_blocking(move || {
             let Some(kernel) = view.kernel.get() else { return };
-            for (inode, on_its_way) in inodes {
-                while !kernel.drop_attr(view.ino(inode))
+            for (inode, in_flight_until) in inodes {
+                while !kernel.invalidate_attr(view.ino(inode))
                     && view.inodes.contains(inode)
-                    && boot_time() < on_its_way
+                    && boot_time() < in_flight_until
                 {
-                    std::thread::sleep(LOOK_AGAIN);
+                    std::thread::sleep(RETRY_DELAY);
                 }
             }
         });
         // Each invalidation waits for its directory's lock, at most until the name's TTL expires.
-        let names = names.into_iter().map(|(directory, name)| self.drop_name(directory, name));
+        let names = names.into_iter().map(|(directory, name)| self.invalidate_name(directory, name));
         let names = futures::future::join(join_all(names), self.expire_all(expired, expire_from));
         let (_, _) = tokio::join!(attrs, tokio::time::timeout(left, names));
     }
@@ -150,21 +150,21 @@ impl KernelView {
     }
 
     /// Invalidates the kernel's attributes of an open file. Never blocks.
-    pub fn drop_attr_of_open(&self, id: FileId) {
+    pub fn invalidate_open_attr(&self, id: FileId) {
         if let Some(kernel) = self.kernel.get() {
-            kernel.drop_attr(self.ino(id));
+            kernel.invalidate_attr(self.ino(id));
         }
     }
 
     /// Invalidates a name that no longer leads to the cached inode. The notification waits for the
     /// directory's lock, even if this future is cancelled.
-    pub async fn drop_name(&self, directory: FileId, name: Vec<u8>) {
+    pub async fn invalidate_name(&self, directory: FileId, name: Vec<u8>) {
         let (place, directory) = ((directory, name), self.ino(directory));
         self.inodes.remove_name(&place);
         self.notify_kernel(move |kernel| kernel.inval_entry(directory, OsStr::from_bytes(&place.1))).await;
     }
 
-    /// Makes the kernel revalidate a name that may still be valid. Unlike `drop_name`, this does not affect what is mounted
+    /// Makes the kernel revalidate a name that may still be valid. Unlike `invalidate_name`, this does not affect what is mounted
     /// there, nor programs whose working directory it is.
     pub(super) async fn expire_name(&self, directory: FileId, name: Vec<u8>) {
         let directory = self.ino(directory);
@@ -173,13 +173,18 @@ impl KernelView {
 
     /// Invalidates a reply that was sent late. The kernel counts a TTL from the reply's arrival, so a stall
     /// of this thread would extend it.
-    pub fn expire_late(self: &Arc<Self>, began: Instant, place: Option<&EntryName>, attr: Option<&Attr>) {
-        if began.elapsed() > LATE {
+    pub fn invalidate_if_late(
+        self: &Arc<Self>,
+        began: Instant,
+        place: Option<&EntryName>,
+        attr: Option<&Attr>,
+    ) {
+        if began.elapsed() > LATE_REPLY_AFTER {
             let place = place.filter(|_| self.caches_names()).cloned();
             let (view, inode) = (self.clone(), attr.map(|attr| attr.file));
             tokio::spawn(async move {
                 if let Some(inode) = inode {
-                    view.drop_pages(inode, -1, 0).await;
+                    view.invalidate_pages(inode, -1, 0).await;
                 }
                 if let Some((directory, name)) = place {
                     view.expire_name(directory, name).await;
@@ -190,7 +195,7 @@ impl KernelView {
 
     /// Invalidates an inode's attributes, and writes back and invalidates its pages in a range. A `len` of 0
     /// means up to the end, and a negative `offset` no pages.
-    pub async fn drop_pages(&self, id: FileId, offset: i64, len: i64) {
+    pub async fn invalidate_pages(&self, id: FileId, offset: i64, len: i64) {
         let ino = self.ino(id);
         self.notify_kernel(move |kernel| kernel.inval_inode(ino, offset, len)).await;
     }

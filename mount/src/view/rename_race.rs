@@ -17,14 +17,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The tables are cleared when they reach this many files or threads.
-const MAX: usize = 65_536;
+const ENTRIES_MAX: usize = 65_536;
 /// Timeout for invalidating a name, which blocks on system calls that use the directory.
-const DROP_WAIT: Duration = Duration::from_millis(20);
+const INVALIDATION_TIMEOUT: Duration = Duration::from_millis(20);
 /// If a lookup takes longer, the kernel may have used another name from its cache that is outdated by now.
-const LONG: Duration = Duration::from_millis(CACHE_ANSWER_MS);
+const SLOW_LOOKUP: Duration = Duration::from_millis(CACHE_ANSWER_MS);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Reached {
+struct ResolvedName {
     file: FileId,
     place: EntryName,
     /// Each change of a file's names also changes this time.
@@ -34,69 +34,70 @@ struct Reached {
 #[derive(Default)]
 struct State {
     /// The last name of each file.
-    files: HashMap<FileId, Reached>,
+    files: HashMap<FileId, ResolvedName>,
     /// The result of each thread's last lookup.
-    threads: HashMap<u32, Reached>,
+    threads: HashMap<u32, ResolvedName>,
 }
 
 /// The name last sent to the kernel, for each file and each thread.
 #[derive(Default)]
-pub struct MovedNames(Mutex<State>);
+pub struct RecentNames(Mutex<State>);
 
-impl MovedNames {
+impl RecentNames {
     fn with<T>(&self, f: impl FnOnce(&mut State) -> T) -> T {
         f(&mut self.0.lock())
     }
 
     /// Records a name that is sent to the kernel. `thread` is set if it answers a lookup.
     pub fn record(&self, attr: &Attr, place: EntryName, thread: Option<u32>) {
-        let reached = Reached { file: attr.file, place, ctime_ns: attr.ctime_ns };
+        let resolved = ResolvedName { file: attr.file, place, ctime_ns: attr.ctime_ns };
         self.with(|state| {
-            if state.files.len().max(state.threads.len()) >= MAX {
+            if state.files.len().max(state.threads.len()) >= ENTRIES_MAX {
                 *state = State::default();
             }
             if let Some(thread) = thread {
-                state.threads.insert(thread, reached.clone());
+                state.threads.insert(thread, resolved.clone());
             }
-            state.files.insert(attr.file, reached);
+            state.files.insert(attr.file, resolved);
         });
     }
 
     /// Records that a thread's last lookup has failed.
-    pub fn found_nothing(&self, thread: u32) {
+    pub fn on_failed_lookup(&self, thread: u32) {
         self.with(|state| _ = state.threads.remove(&thread));
     }
 
     /// The last name of a file.
-    pub fn last(&self, file: FileId) -> Option<EntryName> {
-        self.with(|state| state.files.get(&file).map(|reached| reached.place.clone()))
+    pub fn last_name(&self, file: FileId) -> Option<EntryName> {
+        self.with(|state| state.files.get(&file).map(|resolved| resolved.place.clone()))
     }
 
     /// Whether the kernel has got a name of this file with attributes that may be newer than these.
     pub fn has_newer(&self, attr: &Attr) -> bool {
         // Writes to an unsealed chunk do not update the ctime.
-        let is_newer = |reached: &Reached| attr.open.is_some() || reached.ctime_ns > attr.ctime_ns;
+        let is_newer = |resolved: &ResolvedName| attr.open.is_some() || resolved.ctime_ns > attr.ctime_ns;
         self.with(|state| state.files.get(&attr.file).is_some_and(is_newer))
     }
 
     /// Whether this lookup may race with a remote rename, and so needs `KernelView::check_rename_race`.
-    pub fn is_suspicious(&self, attr: &Attr, place: &EntryName, thread: u32) -> bool {
-        thread == 0 || self.outdated(attr, place, thread, Duration::ZERO).is_some()
+    pub fn may_race_with_rename(&self, attr: &Attr, place: &EntryName, thread: u32) -> bool {
+        thread == 0 || self.stale_name(attr, place, thread, Duration::ZERO).is_some()
     }
 
     /// The former name of a file that is now at `place`, if the thread may just have resolved that former
     /// name.
-    fn outdated(&self, attr: &Attr, place: &EntryName, thread: u32, took: Duration) -> Option<EntryName> {
+    fn stale_name(&self, attr: &Attr, place: &EntryName, thread: u32, took: Duration) -> Option<EntryName> {
         let has_one = attr.kind == FileKind::Directory || attr.links <= 1;
-        let is_old = |reached: &&Reached| {
-            reached.file == attr.file
-                && reached.place != *place
-                && (has_one || reached.ctime_ns != attr.ctime_ns)
+        let is_old = |resolved: &&ResolvedName| {
+            resolved.file == attr.file
+                && resolved.place != *place
+                && (has_one || resolved.ctime_ns != attr.ctime_ns)
         };
         self.with(|state| {
             let by_thread = state.threads.get(&thread).filter(is_old);
-            let by_any = state.files.get(&attr.file).filter(|_| took > LONG || thread == 0).filter(is_old);
-            by_thread.or(by_any).map(|reached| reached.place.clone())
+            let by_any =
+                state.files.get(&attr.file).filter(|_| took > SLOW_LOOKUP || thread == 0).filter(is_old);
+            by_thread.or(by_any).map(|resolved| resolved.place.clone())
         })
     }
 }
@@ -104,24 +105,24 @@ impl MovedNames {
 impl KernelView {
     /// Records the result of a lookup that started at `began`. If the thread is renaming, first invalidates
     /// the file's former name, or fails with `ESTALE`.
-    pub async fn reached(
+    pub async fn check_rename_race(
         self: &Arc<Self>,
         place: EntryName,
         attr: &Attr,
         thread: u32,
         began: Instant,
     ) -> Outcome<()> {
-        if let Some((directory, name)) = self.moved_names.outdated(attr, &place, thread, began.elapsed()) {
-            let renames = tokio::task::spawn_blocking(move || CallingProcess(thread).renames()).await;
+        if let Some((directory, name)) = self.recent_names.stale_name(attr, &place, thread, began.elapsed()) {
+            let renames = tokio::task::spawn_blocking(move || CallingProcess(thread).is_renaming()).await;
             if renames.ok().flatten() != Some(false) {
                 let view = self.clone();
-                let dropped = tokio::spawn(async move { view.drop_name(directory, name).await });
-                if tokio::time::timeout(DROP_WAIT, dropped).await.is_err() {
+                let dropped = tokio::spawn(async move { view.invalidate_name(directory, name).await });
+                if tokio::time::timeout(INVALIDATION_TIMEOUT, dropped).await.is_err() {
                     return Err(Errno::ESTALE);
                 }
             }
         }
-        self.moved_names.record(attr, place, Some(thread));
+        self.recent_names.record(attr, place, Some(thread));
         Ok(())
     }
 }
@@ -131,32 +132,35 @@ mod tests {
     use super::*;
     use crate::kernel::attr::ATTR;
 
-    fn place(name: &str) -> EntryName {
+    fn entry_name(name: &str) -> EntryName {
         (FileId(1), name.into())
     }
 
     #[test]
     fn a_name_is_outdated_if_the_thread_reaches_the_file_by_another_one() {
-        let (names, soon) = (MovedNames::default(), Duration::ZERO);
-        let outdated = |attr: &Attr, thread, took| names.outdated(attr, &place("run"), thread, took);
-        assert_eq!(outdated(&ATTR, 1, soon), None, "it was told no name");
-        names.record(&ATTR, place("new"), Some(1));
-        let new = Some(place("new"));
-        assert_eq!((outdated(&ATTR, 1, soon), outdated(&ATTR, 2, soon)), (new.clone(), None));
-        assert_eq!((outdated(&ATTR, 2, 2 * LONG), outdated(&ATTR, 0, soon)), (new.clone(), new.clone()));
+        let (names, soon) = (RecentNames::default(), Duration::ZERO);
+        let stale_name = |attr: &Attr, thread, took| names.stale_name(attr, &entry_name("run"), thread, took);
+        assert_eq!(stale_name(&ATTR, 1, soon), None, "it was told no name");
+        names.record(&ATTR, entry_name("new"), Some(1));
+        let new = Some(entry_name("new"));
+        assert_eq!((stale_name(&ATTR, 1, soon), stale_name(&ATTR, 2, soon)), (new.clone(), None));
+        assert_eq!(
+            (stale_name(&ATTR, 2, 2 * SLOW_LOOKUP), stale_name(&ATTR, 0, soon)),
+            (new.clone(), new.clone())
+        );
         let two = Attr { links: 2, ..ATTR };
-        assert_eq!(outdated(&two, 1, soon), None, "both lead there");
-        assert_eq!(outdated(&Attr { ctime_ns: ATTR.ctime_ns + 1, ..two }, 1, soon), new);
-        names.found_nothing(1);
-        assert_eq!((outdated(&ATTR, 1, soon), names.last(ATTR.file)), (None, Some(place("new"))));
+        assert_eq!(stale_name(&two, 1, soon), None, "both lead there");
+        assert_eq!(stale_name(&Attr { ctime_ns: ATTR.ctime_ns + 1, ..two }, 1, soon), new);
+        names.on_failed_lookup(1);
+        assert_eq!((stale_name(&ATTR, 1, soon), names.last_name(ATTR.file)), (None, Some(entry_name("new"))));
     }
 
     #[test]
     fn there_is_a_bound() {
-        let names = MovedNames::default();
-        for n in 0..=MAX as u32 {
-            names.record(&Attr { file: FileId(n.into()), ..ATTR }, place("a"), Some(n));
+        let names = RecentNames::default();
+        for n in 0..=ENTRIES_MAX as u32 {
+            names.record(&Attr { file: FileId(n.into()), ..ATTR }, entry_name("a"), Some(n));
         }
-        names.with(|state| assert!(state.files.len().max(state.threads.len()) <= MAX));
+        names.with(|state| assert!(state.files.len().max(state.threads.len()) <= ENTRIES_MAX));
     }
 }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 /// A `getattr` within this time counts as part of the same system call. A later one may belong to the
 /// thread's next call.
-const ONE_CALL: Duration = Duration::from_millis(1);
+const SAME_SYSCALL_WITHIN: Duration = Duration::from_millis(1);
 /// Maximum number of remembered threads. With more, all are forgotten.
 const THREADS_MAX: usize = 1024;
 /// Times of changes are kept in this many buckets, by file id modulo this number.
@@ -18,12 +18,12 @@ const BUCKETS: usize = 64;
 
 /// The attributes last returned to each thread with a TTL of zero.
 #[derive(Default)]
-pub struct RepeatedGetattr(Mutex<Answers>);
+pub struct RepeatedGetattr(Mutex<RecentReplies>);
 
 #[derive(Default)]
-struct Answers {
+struct RecentReplies {
     threads: HashMap<u32, (KernelAttr, Instant)>,
-    changed: HashMap<usize, Instant>,
+    changed_at: HashMap<usize, Instant>,
 }
 
 fn bucket(file: FileId) -> usize {
@@ -32,36 +32,40 @@ fn bucket(file: FileId) -> usize {
 
 impl RepeatedGetattr {
     /// Remembers the attributes that a thread is about to get, and when it requested them.
-    pub fn record(&self, thread: u32, asked: Instant, stat: KernelAttr) {
+    pub fn record(&self, thread: u32, requested_at: Instant, stat: KernelAttr) {
         // Threads of other PID namespaces all have the id 0, and cannot be distinguished.
         if thread == 0 {
             return;
         }
-        let mut answers = self.0.lock();
-        if answers.changed.get(&bucket(stat.attr.file)).is_some_and(|changed| *changed >= asked) {
+        let mut replies = self.0.lock();
+        if replies
+            .changed_at
+            .get(&bucket(stat.attr.file))
+            .is_some_and(|changed_at| *changed_at >= requested_at)
+        {
             // These attributes predate another thread's change. The kernel ignores them now, but would accept
             // them as the reply to a later request.
             return;
         }
-        if answers.threads.len() >= THREADS_MAX {
-            answers.threads.clear();
+        if replies.threads.len() >= THREADS_MAX {
+            replies.threads.clear();
         }
-        answers.threads.insert(thread, (stat, Instant::now()));
+        replies.threads.insert(thread, (stat, Instant::now()));
     }
 
     /// Discards the cached attributes of a file that a program has changed.
     pub fn forget(&self, file: FileId) {
-        let mut answers = self.0.lock();
-        answers.threads.retain(|_, (stat, _)| stat.attr.file != file);
-        answers.changed.insert(bucket(file), Instant::now());
+        let mut replies = self.0.lock();
+        replies.threads.retain(|_, (stat, _)| stat.attr.file != file);
+        replies.changed_at.insert(bucket(file), Instant::now());
     }
 
     /// Removes the thread's cached attributes. Returns them if they are recent and belong to the file
     /// `wanted`.
-    pub fn next(&self, thread: u32, wanted: Option<FileId>) -> Option<KernelAttr> {
+    pub fn take(&self, thread: u32, wanted: Option<FileId>) -> Option<KernelAttr> {
         let threads = &mut self.0.lock().threads;
         let (stat, at) = if threads.is_empty() { None } else { threads.remove(&thread) }?;
-        (wanted == Some(stat.attr.file) && at.elapsed() < ONE_CALL).then_some(stat)
+        (wanted == Some(stat.attr.file) && at.elapsed() < SAME_SYSCALL_WITHIN).then_some(stat)
     }
 }
 
@@ -73,15 +77,15 @@ mod tests {
     #[test]
     fn answers_from_before_a_change_are_not_repeated() {
         let (repeated_getattr, stat) = (RepeatedGetattr::default(), KernelAttr::exact(ATTR, 1));
-        let asked = Instant::now();
-        repeated_getattr.record(7, asked, stat.clone());
+        let requested_at = Instant::now();
+        repeated_getattr.record(7, requested_at, stat.clone());
         repeated_getattr.forget(ATTR.file);
-        assert!(repeated_getattr.next(7, Some(ATTR.file)).is_none(), "another thread has changed the file");
-        repeated_getattr.record(7, asked, stat.clone());
-        assert!(repeated_getattr.next(7, Some(ATTR.file)).is_none(), "the answer was late");
+        assert!(repeated_getattr.take(7, Some(ATTR.file)).is_none(), "another thread has changed the file");
+        repeated_getattr.record(7, requested_at, stat.clone());
+        assert!(repeated_getattr.take(7, Some(ATTR.file)).is_none(), "the answer was late");
         let start = Instant::now();
         while Instant::now() == start {}
         repeated_getattr.record(7, Instant::now(), stat);
-        assert!(repeated_getattr.next(7, Some(FileId(ATTR.file.0 + 1))).is_none(), "another file");
+        assert!(repeated_getattr.take(7, Some(FileId(ATTR.file.0 + 1))).is_none(), "another file");
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::Cache;
 use crate::kernel::attr::{KernelAttr, Ttls, dot_attr, duration, file_attr, rejected_attr};
-use crate::kernel::{CallingProcess, EntryName, Errno, Outcome, drops_absent_names};
+use crate::kernel::{CallingProcess, EntryName, Errno, Outcome, invalidates_negative_entries};
 use crate::view::KernelView;
 use client::file_view::Age;
 use client::{Attr, FileKind, boot_time};
@@ -19,7 +19,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// TTL of names and attributes in snapshots, which never change.
-const SNAPSHOT: Duration = Duration::from_secs(1);
+const SNAPSHOT_TTL: Duration = Duration::from_secs(1);
 /// The unit of `statfs`, in bytes.
 const BLOCK_BYTES: u32 = 4096;
 
@@ -28,17 +28,17 @@ const BLOCK_BYTES: u32 = 4096;
 pub struct EntryRequest {
     pub place: EntryName,
     pub thread: u32,
-    pub asked: Instant,
+    pub requested_at: Instant,
 }
 
 impl EntryRequest {
     pub fn new(place: EntryName, caller: CallingProcess) -> EntryRequest {
-        EntryRequest { place, thread: caller.0, asked: Instant::now() }
+        EntryRequest { place, thread: caller.0, requested_at: Instant::now() }
     }
 }
 
 /// A directory entry for a `readdirplus` reply.
-pub struct Listed {
+pub struct ListedEntry {
     /// The directory position after this entry.
     pub next: u64,
     pub name: Vec<u8>,
@@ -56,19 +56,19 @@ pub struct Space {
 
 impl KernelView {
     /// Records and returns the attributes and TTLs for a reply that is about to be sent.
-    fn answer(&self, place: Option<&EntryName>, stat: &KernelAttr) -> (FileAttr, Ttls) {
+    fn prepare_attr(&self, place: Option<&EntryName>, stat: &KernelAttr) -> (FileAttr, Ttls) {
         if stat.attr.kind == FileKind::File {
             self.handles.early_reads().check(&stat.attr);
         }
-        self.inodes.record_rights(&stat.attr);
+        self.inodes.record_permissions(&stat.attr);
         let stat = self.with_kernel_length(stat.clone());
         (FileAttr { ino: self.ino(stat.attr.file), ..file_attr(&stat.attr) }, self.ttls(place, &stat))
     }
 
     /// Like `prepare_attr`, but also counts the lookup and records the name.
-    fn entry(&self, place: &EntryName, stat: &KernelAttr) -> (FileAttr, Ttls) {
-        self.inodes.count_answer(stat.attr.file);
-        let (attr, ttls) = self.answer(Some(place), stat);
+    fn prepare_entry(&self, place: &EntryName, stat: &KernelAttr) -> (FileAttr, Ttls) {
+        self.inodes.count_lookup(stat.attr.file);
+        let (attr, ttls) = self.prepare_attr(Some(place), stat);
         self.inodes.record_name(place, stat.attr.file, &attr);
         (attr, ttls)
     }
@@ -89,8 +89,8 @@ impl KernelView {
             _ => {
                 let in_snapshot =
                     |(at, _): (FileId, &[u8])| (1..FileId::SNAPSHOT_MAX).contains(&at.snapshot_and_file().0);
-                let name = if directory.is_some_and(in_snapshot) { SNAPSHOT } else { Duration::ZERO };
-                Ttls { name, attr: SNAPSHOT }
+                let name = if directory.is_some_and(in_snapshot) { SNAPSHOT_TTL } else { Duration::ZERO };
+                Ttls { name, attr: SNAPSHOT_TTL }
             }
         };
         if !stat.is_exact || (self.cache == Cache::Strict && kind == FileKind::File) {
@@ -105,60 +105,61 @@ impl KernelView {
     }
 
     /// The attributes for the reply about an inode that this mount has just created.
-    fn made(&self, place: &EntryName, attr: Attr) -> KernelAttr {
-        self.moved_names.record(&attr, place.clone(), None);
+    fn new_inode_attr(&self, place: &EntryName, attr: Attr) -> KernelAttr {
+        self.recent_names.record(&attr, place.clone(), None);
         let (attr, read_ns) = self.client.known_attr(attr.file).unwrap_or((attr, 0));
         KernelAttr::exact(attr, read_ns)
     }
 
     /// Replies with the inode to which a name resolves.
     pub fn reply_entry(self: &Arc<Self>, reply: ReplyEntry, request: &EntryRequest, stat: &KernelAttr) {
-        let (began, (attr, ttls)) = (Instant::now(), self.entry(&request.place, stat));
+        let (began, (attr, ttls)) = (Instant::now(), self.prepare_entry(&request.place, stat));
         if ttls.attr.is_zero() && stat.read_ns > 0 {
-            self.repeated_getattr.record(request.thread, request.asked, stat.clone());
+            self.repeated_getattr.record(request.thread, request.requested_at, stat.clone());
         }
         reply.entry_with_ttls(&ttls.attr, &ttls.name, &attr, Generation(0));
-        self.expire_late(began, Some(&request.place), Some(&stat.attr));
+        self.invalidate_if_late(began, Some(&request.place), Some(&stat.attr));
     }
 
     /// Answers with an inode that was just created.
-    pub fn reply_made(self: &Arc<Self>, reply: ReplyEntry, request: &EntryRequest, attr: Attr) {
-        self.reply_entry(reply, request, &self.made(&request.place, attr));
+    pub fn reply_new_inode(self: &Arc<Self>, reply: ReplyEntry, request: &EntryRequest, attr: Attr) {
+        self.reply_entry(reply, request, &self.new_inode_attr(&request.place, attr));
     }
 
-    /// Replies to `create` with the new file and its handle. The call started at `asked`.
+    /// Replies to `create` with the new file and its handle. The call started at `requested_at`.
     pub fn reply_created(
         self: &Arc<Self>,
         reply: ReplyCreate,
         request: &EntryRequest,
         attr: Attr,
-        asked: Time,
+        requested_at: Time,
         handle: FileHandle,
         flags: FopenFlags,
     ) {
-        let (began, stat) = (Instant::now(), self.made(&request.place, attr).aged(Age::Fresh(asked)));
-        let (attr, ttls) = self.entry(&request.place, &stat);
+        let (began, stat) =
+            (Instant::now(), self.new_inode_attr(&request.place, attr).with_age(Age::Fresh(requested_at)));
+        let (attr, ttls) = self.prepare_entry(&request.place, &stat);
         let time = ttls.name.min(ttls.attr);
         if time.is_zero() {
-            self.repeated_getattr.record(request.thread, request.asked, stat.clone());
+            self.repeated_getattr.record(request.thread, request.requested_at, stat.clone());
         }
         reply.created(&time, &attr, Generation(0), handle, flags);
-        self.expire_late(began, Some(&request.place), Some(&stat.attr));
+        self.invalidate_if_late(began, Some(&request.place), Some(&stat.attr));
     }
 
     pub fn reply_attr(self: &Arc<Self>, reply: ReplyAttr, stat: &KernelAttr) {
         if stat.attr.file == self.root {
             self.root_attr.lock().clone_from(&stat.attr);
         }
-        let (began, (attr, ttls)) = (Instant::now(), self.answer(None, stat));
+        let (began, (attr, ttls)) = (Instant::now(), self.prepare_attr(None, stat));
         self.inodes.record_attr(stat.attr.file, &attr);
         reply.attr(&ttls.attr, &attr);
-        self.expire_late(began, None, Some(&stat.attr));
+        self.invalidate_if_late(began, None, Some(&stat.attr));
     }
 
     /// Replies to `getattr`. If the masters are unreachable, the mounted directory reports its last known
     /// attributes.
-    pub fn reply_stat(self: &Arc<Self>, reply: ReplyAttr, id: FileId, found: Outcome<KernelAttr>) {
+    pub fn reply_getattr(self: &Arc<Self>, reply: ReplyAttr, id: FileId, found: Outcome<KernelAttr>) {
         match found {
             Ok(stat) => self.reply_attr(reply, &stat),
             // The masters keep an unlinked inode only if it is a regular file. For other kinds, report the
@@ -177,7 +178,7 @@ impl KernelView {
     }
 
     /// Replies to a `setattr` that started at `began`, and may have truncated the file to `size`.
-    pub fn reply_changed(
+    pub fn reply_setattr(
         &self,
         reply: ReplyAttr,
         id: FileId,
@@ -198,10 +199,10 @@ impl KernelView {
 
     /// Answers with attributes that the kernel must not cache.
     fn reply_uncached(&self, reply: ReplyAttr, attr: Attr) {
-        reply.attr(&Duration::ZERO, &self.answer(None, &KernelAttr::inexact(attr)).0);
+        reply.attr(&Duration::ZERO, &self.prepare_attr(None, &KernelAttr::inexact(attr)).0);
     }
 
-    pub fn reply_found(
+    pub fn reply_lookup(
         self: &Arc<Self>,
         reply: ReplyEntry,
         request: &EntryRequest,
@@ -218,13 +219,14 @@ impl KernelView {
     fn reply_absent(self: &Arc<Self>, reply: ReplyEntry, place: &EntryName) {
         self.inodes.remove_name(place);
         let began = Instant::now();
-        let cached = (self.caches_names() && drops_absent_names()).then_some((place.0, &place.1[..]));
+        let cached =
+            (self.caches_names() && invalidates_negative_entries()).then_some((place.0, &place.1[..]));
         let time = duration(self.client.kernel_times(cached, None, 0).name);
         if time.is_zero() {
             return reply.error(fuser::Errno::ENOENT);
         }
         reply.entry_with_ttls(&Duration::ZERO, &time, &dot_attr(INodeNo(0)), Generation(0));
-        self.expire_late(began, Some(place), None);
+        self.invalidate_if_late(began, Some(place), None);
     }
 
     /// Records that a program has removed a name, which also evicts it from the kernel's cache.
@@ -249,7 +251,7 @@ impl KernelView {
     }
 
     /// `.` and `..` of a directory from an offset on, each with the offset after it and its inode.
-    pub fn dots(
+    pub fn dot_entries(
         &self,
         id: FileId,
         offset: u64,
@@ -260,19 +262,19 @@ impl KernelView {
     }
 
     /// Adds as many entries as fit to a `readdirplus` reply. Returns their number, and the entries that the
-    /// kernel will cache: pass these to `expire_late` after the reply.
+    /// kernel will cache: pass these to `invalidate_if_late` after the reply.
     pub fn add_entries(
         &self,
         reply: &mut ReplyDirectoryPlus,
         directory: FileId,
-        entries: Vec<Listed>,
+        entries: Vec<ListedEntry>,
     ) -> (usize, Vec<(EntryName, Attr)>) {
         let (mut fitted, mut sent) = (0, vec![]);
-        for Listed { next, name, stat, is_current } in entries {
+        for ListedEntry { next, name, stat, is_current } in entries {
             let (place, id) = ((directory, name), stat.attr.file);
-            self.inodes.count_answer(id);
+            self.inodes.count_lookup(id);
             let (attr, ttls) = match is_current {
-                true => self.answer(stat.is_exact.then_some(&place), &stat),
+                true => self.prepare_attr(stat.is_exact.then_some(&place), &stat),
                 false => (rejected_attr(&stat.attr), Ttls::default()),
             };
             let time = ttls.name.min(ttls.attr);
@@ -290,7 +292,7 @@ impl KernelView {
     }
 
     /// Replies to `statfs`. Without `space`, uses the last known figures of the mounted directory.
-    pub fn reply_space(&self, reply: ReplyStatfs, id: FileId, space: Option<Space>) {
+    pub fn reply_statfs(&self, reply: ReplyStatfs, id: FileId, space: Option<Space>) {
         let mut last = self.last_space.lock();
         *last = if id == self.root { space.or(*last) } else { last.or(space) };
         let Some(Space { total, free }) = space.or(*last) else { return reply.error(fuser::Errno::EIO) };

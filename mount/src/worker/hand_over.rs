@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 /// After this time, a worker refuses to hand the mount over.
-const LIMIT: Duration = Duration::from_secs(30);
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Initial and maximum time for which new requests are blocked while running ones drain. The maximum also
 /// limits the final flush.
 const DRAIN_TIMEOUT_MIN: Duration = Duration::from_millis(100);
@@ -17,43 +17,40 @@ const DRAIN_TIMEOUT_MAX: Duration = Duration::from_secs(2);
 ///
 /// # Errors
 /// After a timeout. The worker then keeps serving.
-pub async fn come_to_rest<'a>(
-    mount: &Arc<Mount>,
-    admission: &'a Admission,
-) -> Result<ClosedGate<'a>, String> {
+pub async fn quiesce<'a>(mount: &Arc<Mount>, admission: &'a Admission) -> Result<ClosedGate<'a>, String> {
     let mut obstacle = "the servers do not take what programs have written".to_owned();
     let attempts = async {
         // Flush most data before blocking any request.
         let (_, _) = tokio::join!(mount.view().pause_caching(), save(mount));
         mount.send_seals().await;
-        let mut patience = DRAIN_TIMEOUT_MIN;
+        let mut drain_timeout = DRAIN_TIMEOUT_MIN;
         loop {
-            match attempt(mount, admission, patience).await {
+            match attempt(mount, admission, drain_timeout).await {
                 Ok(closed) => return closed,
                 Err(why) => obstacle = why,
             }
-            tokio::time::sleep(patience).await;
-            patience = (2 * patience).min(DRAIN_TIMEOUT_MAX);
+            tokio::time::sleep(drain_timeout).await;
+            drain_timeout = (2 * drain_timeout).min(DRAIN_TIMEOUT_MAX);
             let _ = save(mount).await;
         }
     };
-    let closed = timeout(LIMIT, attempts).await;
+    let closed = timeout(HAND_OVER_TIMEOUT, attempts).await;
     closed.map_err(|_| {
         mount.view().resume_caching();
-        format!("{obstacle} (tried for {} s)", LIMIT.as_secs())
+        format!("{obstacle} (tried for {} s)", HAND_OVER_TIMEOUT.as_secs())
     })
 }
 
 async fn attempt<'a>(
     mount: &Arc<Mount>,
     admission: &'a Admission,
-    patience: Duration,
+    drain_timeout: Duration,
 ) -> Result<ClosedGate<'a>, String> {
-    let closed = admission.close(patience).await.ok_or("calls of programs wait for the servers")?;
+    let closed = admission.close(drain_timeout).await.ok_or("calls of programs wait for the servers")?;
     timeout(DRAIN_TIMEOUT_MAX, save(mount))
         .await
         .map_err(|_| "the servers take too long for what programs write")??;
-    mount.settle_all().then_some(closed).ok_or_else(|| "a file is still being changed".into())
+    mount.lower_all_marks().then_some(closed).ok_or_else(|| "a file is still being changed".into())
 }
 
 /// Flushes everything in a separate task, since a timeout must not cancel writes.

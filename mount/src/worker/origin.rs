@@ -3,7 +3,7 @@
 
 use crate::fuse::settings::Settings;
 use crate::journal::words_of;
-use crate::kernel::connection::{Offer, Terms};
+use crate::kernel::connection::{InitOffer, InitTerms};
 use crate::kernel::identity::Identity;
 use crate::{Options, kernel};
 use client::{Client, ClientFile};
@@ -16,7 +16,7 @@ use std::time::Duration;
 
 /// How long a mount waits for masters that have not agreed on their version yet. After that, it does without access
 /// control lists.
-const AGREED_WITHIN: Duration = Duration::from_secs(5);
+const VERSION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of 64-bit words that precede the strings in the encoding.
 const WORDS: usize = 8;
 
@@ -28,20 +28,20 @@ pub struct Origin {
     /// What the credential file contained; empty if there is none. The file can be deleted, or hidden by the mount.
     pub credential: String,
     pub has_acls: bool,
-    pub offer: Offer,
-    pub terms: Terms,
+    pub offer: InitOffer,
+    pub terms: InitTerms,
 }
 
 /// A file system that answers only `INIT`, to capture the kernel's offer.
 pub struct Negotiator {
     settings: Settings,
     has_acls: bool,
-    offer: Arc<OnceLock<Offer>>,
+    offer: Arc<OnceLock<InitOffer>>,
 }
 
 impl Filesystem for Negotiator {
     fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        self.offer.get_or_init(|| Offer::of(config));
+        self.offer.get_or_init(|| InitOffer::of(config));
         self.settings.negotiate(config, self.has_acls);
         Ok(())
     }
@@ -67,11 +67,18 @@ impl Origin {
     pub async fn new(client: &Client, identity: Identity, point: &Path) -> io::Result<Origin> {
         // Masters of an earlier build refuse this at once. After a start they may need a moment to agree.
         let agreed =
-            tokio::time::timeout(AGREED_WITHIN, client.wait_for_feature(Feature::Acls, |_| {})).await;
+            tokio::time::timeout(VERSION_TIMEOUT, client.wait_for_feature(Feature::Acls, |_| {})).await;
         let (name, has_acls) = (kernel::name(point), matches!(agreed, Ok(Ok(_))));
         let credential =
             identity.credential_file.as_ref().map(std::fs::read_to_string).transpose()?.unwrap_or_default();
-        Ok(Origin { identity, name, credential, has_acls, offer: Offer::default(), terms: Terms::default() })
+        Ok(Origin {
+            identity,
+            name,
+            credential,
+            has_acls,
+            offer: InitOffer::default(),
+            terms: InitTerms::default(),
+        })
     }
 
     /// Mounts, and learns what the kernel offers. The result unmounts when it is dropped.
@@ -122,7 +129,7 @@ impl Origin {
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        let Origin { offer: Offer { version: (major, minor), features }, terms, .. } = *self;
+        let Origin { offer: InitOffer { version: (major, minor), features }, terms, .. } = *self;
         let words: [u64; WORDS] = [
             major.into(),
             minor.into(),
@@ -148,8 +155,8 @@ impl Origin {
             name: str::from_utf8(name).ok()?.into(),
             credential: str::from_utf8(credential).ok()?.into(),
             has_acls: has_acls != 0,
-            offer: Offer { version: (major as u32, minor as u32), features: offered },
-            terms: Terms { features: agreed, write_bytes_max: write_bytes_max as u32 },
+            offer: InitOffer { version: (major as u32, minor as u32), features: offered },
+            terms: InitTerms { features: agreed, write_bytes_max: write_bytes_max as u32 },
         })
     }
 }
@@ -172,8 +179,8 @@ mod tests {
             name: "name".into(),
             credential: "key".into(),
             has_acls: true,
-            offer: Offer { version: (7, 45), features: 0xff },
-            terms: Terms { features: 0x0f, write_bytes_max: 4096 },
+            offer: InitOffer { version: (7, 45), features: 0xff },
+            terms: InitTerms { features: 0x0f, write_bytes_max: 4096 },
         };
         assert_eq!(origin.encode(), bytes);
         assert!(Origin::decode(&bytes) == Some(origin));

@@ -1,5 +1,5 @@
 use super::*;
-use crate::controller::claims::{CLONED_TO, OLD_CLASS, PROVISIONER, Source};
+use crate::controller::claims::{CLONE_FINALIZER_PREFIX, LEGACY_CLASS_ANNOTATION, PROVISIONER, Source};
 use crate::controller::volume::Handle;
 use common::ClusterId;
 use serde_json::{Value, from_value, json, to_value};
@@ -39,8 +39,9 @@ fn waiting() -> View {
 
 fn bound() -> View {
     let mut view = waiting();
-    let [Task::Create(order)] = &tasks(&view)[..] else { panic!() };
-    let mut volume = with(&layout().describe(order, HANDLE, "cairn"), "/status", json!({"phase": "Bound"}));
+    let [Task::Create(request)] = &tasks(&view)[..] else { panic!() };
+    let mut volume =
+        with(&layout().persistent_volume(request, HANDLE, "cairn"), "/status", json!({"phase": "Bound"}));
     volume.metadata.uid = Some("own".into());
     volume.annotations_mut().insert(volume::OWNER.into(), "own".into());
     view.volumes = vec![volume];
@@ -75,9 +76,12 @@ fn only_a_released_volume_of_ours_with_the_policy_delete_is_deleted() {
         let changed = with(&released().volumes[0], pointer, value);
         let planned = tasks(&View { volumes: vec![changed.clone()], ..released() });
         assert_eq!(planned.len(), usize::from(pointer.ends_with("Policy")), "{pointer}");
-        assert!(matches!(planned[..], [] | [Task::Release(_)]), "{pointer}");
+        assert!(matches!(planned[..], [] | [Task::RemoveFinalizer(_)]), "{pointer}");
         let volumes = vec![with(&changed, "/metadata/deletionTimestamp", json!("2030-01-01T00:00:00Z"))];
-        assert!(matches!(tasks(&View { volumes, ..released() })[..], [] | [Task::Release(_)]), "{pointer}");
+        assert!(
+            matches!(tasks(&View { volumes, ..released() })[..], [] | [Task::RemoveFinalizer(_)]),
+            "{pointer}"
+        );
     }
 }
 
@@ -90,7 +94,7 @@ fn a_restored_volume_keeps_its_directory() {
     };
     assert!(why.ends_with("cairn/owner=new"), "{why}");
     let volumes = vec![with(&restored, "/metadata/deletionTimestamp", json!("2030-01-01T00:00:00Z"))];
-    assert!(matches!(tasks(&View { volumes, ..released() })[..], [Task::Release(_)]));
+    assert!(matches!(tasks(&View { volumes, ..released() })[..], [Task::RemoveFinalizer(_)]));
 }
 
 #[test]
@@ -102,17 +106,20 @@ fn a_volume_that_has_become_one_for_many_nodes_is_opened() {
 
 #[test]
 fn a_lost_secret_is_made_again() {
-    assert!(matches!(tasks(&View { secrets: vec![], ..bound() })[..], [Task::Admit(_)]));
+    assert!(matches!(tasks(&View { secrets: vec![], ..bound() })[..], [Task::IssueCredential(_)]));
 }
 
 #[test]
 fn an_attempt_is_swept_only_when_it_can_become_no_volume() {
     let attempt = |id| vec![(format!("{NAME}.1"), FileId(id)), ("notes.txt".into(), FileId(9))];
     assert!(matches!(tasks(&View { attempts: attempt(7), ..waiting() })[..], [Task::Create(_)]));
-    assert!(matches!(tasks(&View { attempts: attempt(7), ..bound() })[..], [Task::Place { .. }]));
-    assert!(matches!(tasks(&View { attempts: attempt(7), ..released() })[..], [Task::Place { .. }]));
-    assert!(matches!(tasks(&View { attempts: attempt(8), ..bound() })[..], [Task::Sweep { .. }]));
-    assert!(matches!(tasks(&View { attempts: attempt(7), ..View::default() })[..], [Task::Sweep { .. }]));
+    assert!(matches!(tasks(&View { attempts: attempt(7), ..bound() })[..], [Task::MoveIntoPlace { .. }]));
+    assert!(matches!(tasks(&View { attempts: attempt(7), ..released() })[..], [Task::MoveIntoPlace { .. }]));
+    assert!(matches!(tasks(&View { attempts: attempt(8), ..bound() })[..], [Task::RemoveAttempt { .. }]));
+    assert!(matches!(
+        tasks(&View { attempts: attempt(7), ..View::default() })[..],
+        [Task::RemoveAttempt { .. }]
+    ));
 }
 
 #[test]
@@ -126,7 +133,7 @@ fn a_claim_is_cloned_only_from_a_volume_that_is_bound_in_its_namespace() {
         let claim =
             with(&with(&claim, "/metadata/namespace", json!(namespace)), "/spec/dataSourceRef", source);
         match &tasks(&View { claims: [&bound().claims, more, &[claim]].concat(), ..bound() })[..] {
-            [Task::Create(order)] => order.source.clone(),
+            [Task::Create(request)] => request.source.clone(),
             [Task::Refuse { .. }] => None,
             other => panic!("{other:?}"),
         }
@@ -167,7 +174,7 @@ fn a_claim_is_of_the_class_for_which_quotas_count_it() {
         with(
             &waiting().claims[0],
             "/metadata/annotations",
-            json!({PROVISIONER: "cairn.csi", OLD_CLASS: class}),
+            json!({PROVISIONER: "cairn.csi", LEGACY_CLASS_ANNOTATION: class}),
         )
     };
     assert_eq!(tasks(&View { claims: vec![annotated("other")], ..waiting() }), []);
@@ -195,7 +202,10 @@ fn a_volume_grows_until_its_claim_shows_that_and_never_shrinks() {
 #[test]
 fn only_a_volume_with_the_policy_delete_has_the_finalizer() {
     let unguarded = with(&bound().volumes[0], "/metadata/finalizers", json!([]));
-    assert!(matches!(tasks(&View { volumes: vec![unguarded.clone()], ..bound() })[..], [Task::Guard(_)]));
+    assert!(matches!(
+        tasks(&View { volumes: vec![unguarded.clone()], ..bound() })[..],
+        [Task::AddFinalizer(_)]
+    ));
     let retained = with(&unguarded, "/spec/persistentVolumeReclaimPolicy", json!("Retain"));
     assert_eq!(tasks(&View { volumes: vec![retained], ..bound() }), []);
 }
@@ -204,7 +214,8 @@ fn only_a_volume_with_the_policy_delete_has_the_finalizer() {
 fn a_source_is_kept_only_while_its_clone_waits_and_one_task_releases_it_for_all() {
     let clone = with(&waiting().claims[0], "/metadata/uid", json!(OTHER_UID));
     let releases = |count: u32, others: &[PersistentVolumeClaim]| {
-        let names = (0..count).map(|n| format!("{CLONED_TO}pvc-00000000-0000-0000-0000-{:012}", n + 2));
+        let names =
+            (0..count).map(|n| format!("{CLONE_FINALIZER_PREFIX}pvc-00000000-0000-0000-0000-{:012}", n + 2));
         let source = with(&bound().claims[0], "/metadata/finalizers", json!(Vec::from_iter(names)));
         let planned =
             plan_for(NAME, &View { claims: [&[source], others].concat(), ..bound() }, &layout(), "cairn");
@@ -228,8 +239,8 @@ fn a_claim_for_a_populator_is_left_to_that() {
 /// The volume that a claim with these modes gets.
 fn with_modes(modes: &[&str]) -> Volume {
     let claims = vec![with(&waiting().claims[0], "/spec/accessModes", json!(modes))];
-    let [Task::Create(order)] = &tasks(&View { claims, ..waiting() })[..] else { panic!() };
-    Volume::of(&layout().describe(order, HANDLE, "cairn"), "cairn.csi").unwrap()
+    let [Task::Create(request)] = &tasks(&View { claims, ..waiting() })[..] else { panic!() };
+    Volume::of(&layout().persistent_volume(request, HANDLE, "cairn"), "cairn.csi").unwrap()
 }
 
 #[test]
@@ -254,14 +265,14 @@ fn a_node_keeps_its_volume_while_it_has_a_pod_for_it() {
         let volumes =
             json!([{"name": "v", "persistentVolumeClaim": {"claimName": "data", "readOnly": only_reads}}]);
         let spec = json!({"nodeName": node, "containers": [], "volumes": volumes});
-        User::of(
+        ClaimUser::of(
             from_value(json!({"metadata": {"namespace": "ann"}, "spec": spec, "status": {"phase": phase}}))
                 .unwrap(),
         )
         .unwrap()
     };
-    let next = |modes: &[&str], node: &str, users: &[User]| {
-        assignment::wanted(
+    let next = |modes: &[&str], node: &str, users: &[ClaimUser]| {
+        assignment::desired(
             &with_modes(modes),
             &Assignment { node: node.into(), ..Assignment::default() },
             users,

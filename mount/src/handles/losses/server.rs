@@ -9,7 +9,7 @@ use std::time::Duration;
 const IS_FORKED: u64 = 0x40;
 const IS_KILLED: u64 = 0x400;
 /// Timeout for reading `/proc`, which can itself block on this mount.
-const LOOK_LIMIT: Duration = Duration::from_secs(2);
+const PROC_READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The parent process of a forking server, identified by its pid and start time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,33 +20,33 @@ pub struct Server {
 
 /// The state of the process that closes a descriptor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Closer {
+pub enum ClosingProcess {
     /// The process is running, and receives the result of `close`.
     Running,
     /// The process has exited, and the kernel closes its files. Also used if the mount cannot see the
     /// process.
-    Ended,
+    Exited,
     /// The process has exited, and its parent, this server, takes the exit for a clean one.
-    EndedIn(Server),
+    ExitedChildOf(Server),
 }
 
 fn stat_of(pid: u32) -> Option<ProcessStat> {
-    ProcessStat::parse(&CallingProcess(pid).look("stat")?)
+    ProcessStat::parse(&CallingProcess(pid).read_proc("stat")?)
 }
 
-async fn look<T: Send + 'static>(how: impl FnOnce() -> T + Send + 'static) -> Option<T> {
-    tokio::time::timeout(LOOK_LIMIT, tokio::task::spawn_blocking(how)).await.ok()?.ok()
+async fn run_blocking<T: Send + 'static>(how: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+    tokio::time::timeout(PROC_READ_TIMEOUT, tokio::task::spawn_blocking(how)).await.ok()?.ok()
 }
 
-impl Closer {
+impl ClosingProcess {
     /// Inspects the caller in `/proc`. Call this before replying, while the process still waits.
-    pub async fn of(caller: CallingProcess) -> Closer {
+    pub async fn of(caller: CallingProcess) -> ClosingProcess {
         // Read `status` first: `stat` is not readable while `exec` closes files.
-        let find = move || match caller.look("status") {
-            Some(status) if !procfs::is_exiting(&status) => Closer::Running,
-            _ => Server::of(caller.0).map_or(Closer::Ended, Closer::EndedIn),
+        let find = move || match caller.read_proc("status") {
+            Some(status) if !procfs::is_exiting(&status) => ClosingProcess::Running,
+            _ => Server::of(caller.0).map_or(ClosingProcess::Exited, ClosingProcess::ExitedChildOf),
         };
-        look(find).await.unwrap_or(Closer::Ended)
+        run_blocking(find).await.unwrap_or(ClosingProcess::Exited)
     }
 }
 
@@ -68,13 +68,13 @@ impl Server {
         [self.pid.into(), self.started]
     }
 
-    pub(super) fn is(self, pid: u32) -> bool {
+    pub(super) fn has_pid(self, pid: u32) -> bool {
         self.pid == pid
     }
 
-    pub async fn runs(self) -> bool {
+    pub async fn is_running(self) -> bool {
         let runs =
             move || stat_of(self.pid).is_some_and(|stat| stat.started == self.started && !stat.is_dead);
-        look(runs).await.unwrap_or(true)
+        run_blocking(runs).await.unwrap_or(true)
     }
 }

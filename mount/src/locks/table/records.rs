@@ -1,13 +1,13 @@
 //! Saves the locks in the journal, and restores them. A holder id is not tied to a process, so the next
 //! worker keeps using it.
 
-use super::{FileLocks, Held, Lease, LockTable};
+use super::{FileLocks, Lease, LockTable, OwnerLocks};
 use crate::journal::{Inherited, Journal, Kind, Record, words_of};
 use common::{ClientId, FileId, LockRange, LockRanges, Lockable, Time};
 use std::sync::Arc;
 
-pub(super) fn of_claim(journal: &Arc<Journal>, of: Lockable) -> Record {
-    journal.add(Kind::Claim, &[of.file.0, of.flock.into()], &[])
+pub(super) fn claim_record(journal: &Arc<Journal>, target: Lockable) -> Record {
+    journal.add(Kind::Claim, &[target.file.0, target.flock.into()], &[])
 }
 
 impl Lease {
@@ -22,10 +22,10 @@ impl Lease {
     }
 }
 
-impl Held {
+impl OwnerLocks {
     /// Replaces the journal record. If a crash leaves the old and the new record, either is valid: the kernel
     /// resends the request that made the change.
-    pub(super) fn save(&mut self, journal: &Arc<Journal>, of: Lockable, owner: u64) {
+    pub(super) fn save(&mut self, journal: &Arc<Journal>, target: Lockable, owner: u64) {
         let words_of_range =
             |handle: u64, range: &LockRange| [handle, range.first, range.last, range.exclusive.into()];
         let ranges = self
@@ -33,7 +33,7 @@ impl Held {
             .iter()
             .flat_map(|(handle, ranges)| ranges.iter().flat_map(|range| words_of_range(*handle, range)));
         let text: Vec<u8> = ranges.flat_map(u64::to_le_bytes).collect();
-        let words = [of.file.0, of.flock.into(), owner, self.pid.into()];
+        let words = [target.file.0, target.flock.into(), owner, self.pid.into()];
         self.record = Some(journal.add(Kind::Lock, &words, &text));
     }
 }
@@ -55,7 +55,7 @@ impl LockTable {
                 .insert(lockable(file, flock), FileLocks { was_claimed: true, ..FileLocks::new(record) });
         }
         for (record, [file, flock, owner, pid], text) in inherited.take(Kind::Lock) {
-            let mut held = Held { pid: pid as u32, record: Some(record), ..Held::default() };
+            let mut held = OwnerLocks { pid: pid as u32, record: Some(record), ..OwnerLocks::default() };
             for &[handle, first, last, exclusive] in words_of(&text).collect::<Vec<u64>>().as_chunks().0 {
                 held.ranges.entry(handle).or_default().lock(LockRange {
                     first,
@@ -68,7 +68,7 @@ impl LockTable {
         if state.lease.is_none() {
             state.lose(&self.handles);
         }
-        state.files.values_mut().for_each(|file| file.claimed = file.needed());
-        state.files.iter().map(|(of, file)| (*of, file.claimed.clone())).collect()
+        state.files.values_mut().for_each(|file| file.claimed = file.locked_ranges());
+        state.files.iter().map(|(target, file)| (*target, file.claimed.clone())).collect()
     }
 }

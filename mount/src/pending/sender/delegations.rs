@@ -1,7 +1,7 @@
 //! Requests the delegations of directories that programs change, or will probably change next.
 
 use crate::kernel::Outcome;
-use crate::pending::delegate_ahead::Others;
+use crate::pending::delegate_ahead::PrefetchPlan;
 use crate::pending::sender::WriteBehindSender;
 use client::boot_time;
 use client::write_behind::{DelegationReply, DelegationRequest};
@@ -11,11 +11,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// A directory that could not be delegated is not requested again for this long.
-const REFUSED_FOR: Duration = Duration::from_secs(10);
+const REFUSAL_BACKOFF: Duration = Duration::from_secs(10);
 /// The table of refused directories is cleared at this size.
 const REFUSED_MAX: usize = 4096;
 /// Maximum number of delegations that are prefetched in one round.
-const AT_ONCE: usize = 16;
+const BATCH_MAX: usize = 16;
 /// Maximum number of prefetch rounds.
 const ROUNDS_MAX: usize = 8;
 
@@ -37,39 +37,43 @@ impl WriteBehindSender {
             return;
         }
         let others = {
-            let _alone = self.requesting.lock().await;
+            let _alone = self.request_lock.lock().await;
             if self.core().holds(directory, boot_time()) {
                 // A prefetch has acquired the delegation meanwhile.
                 return;
             }
             // Give up during a direct change at the masters: it can take long, and other programs must not
             // wait for it.
-            let Ok(_turn) = self.turn.try_write() else { return };
+            let Ok(_direct_changes) = self.direct_changes.try_write() else { return };
             if self.was_refused(directory, false) || !self.core().begin_request(directory, boot_time()) {
                 return;
             }
             self.request_delegation(directory, false).await;
-            self.predictor().others(directory, Instant::now())
+            self.predictor().plan_prefetch(directory, Instant::now())
         };
         if let Some(others) = others {
-            tokio::spawn(self.clone().request_others(directory, others));
+            tokio::spawn(self.clone().prefetch_delegations(directory, others));
         }
     }
 
     /// Prefetches the delegations of siblings and subdirectories of a directory that a program has needed.
-    async fn request_others(self: Arc<Self>, directory: FileId, Others { mut left, parent }: Others) {
-        let Ok(_only) = self.early_task.try_lock() else { return };
+    async fn prefetch_delegations(
+        self: Arc<Self>,
+        directory: FileId,
+        PrefetchPlan { mut left, parent }: PrefetchPlan,
+    ) {
+        let Ok(_only) = self.prefetch_lock.try_lock() else { return };
         let mut above: Vec<FileId> = std::iter::once(directory).chain(parent).collect();
         for _ in 0..ROUNDS_MAX {
             // Programs that need other directories wait for one round only.
-            let _alone = self.requesting.lock().await;
-            let Ok(_turn) = self.turn.try_write() else { return };
+            let _alone = self.request_lock.lock().await;
+            let Ok(_direct_changes) = self.direct_changes.try_write() else { return };
             let below = self.core().directories_below(&above);
             let may_request = |directory: &FileId| {
                 !self.was_refused(*directory, true) && self.core().begin_request(*directory, boot_time())
             };
             let next = parent.into_iter().chain(below).filter(may_request);
-            let requested: Vec<FileId> = next.take(left.min(AT_ONCE)).collect();
+            let requested: Vec<FileId> = next.take(left.min(BATCH_MAX)).collect();
             if requested.is_empty() {
                 return;
             }
@@ -82,26 +86,26 @@ impl WriteBehindSender {
 
     /// Whether the masters have refused the delegation of a directory just before. Refused prefetches do not count
     /// for a program that needs the directory now.
-    fn was_refused(&self, directory: FileId, is_early: bool) -> bool {
+    fn was_refused(&self, directory: FileId, is_prefetch: bool) -> bool {
         let refused = self.refused.lock();
-        let found = refused.get(&directory).filter(|(at, _)| at.elapsed() < REFUSED_FOR);
-        found.is_some_and(|(_, was_early)| is_early || !was_early)
+        let found = refused.get(&directory).filter(|(at, _)| at.elapsed() < REFUSAL_BACKOFF);
+        found.is_some_and(|(_, was_prefetch)| is_prefetch || !was_prefetch)
     }
 
-    async fn request_delegation(&self, directory: FileId, is_early: bool) {
+    async fn request_delegation(&self, directory: FileId, is_prefetch: bool) {
         if self.delegate(directory).await.is_none() {
             self.core().end_request(directory);
-            self.refuse(directory, is_early);
+            self.record_refusal(directory, is_prefetch);
         }
     }
 
-    /// Prevents requests for the delegation of a directory for `REFUSED_FOR`.
-    pub fn refuse(&self, directory: FileId, is_early: bool) {
+    /// Prevents requests for the delegation of a directory for `REFUSAL_BACKOFF`.
+    pub fn record_refusal(&self, directory: FileId, is_prefetch: bool) {
         let mut refused = self.refused.lock();
         if refused.len() >= REFUSED_MAX {
             refused.clear();
         }
-        refused.insert(directory, (Instant::now(), is_early));
+        refused.insert(directory, (Instant::now(), is_prefetch));
     }
 
     async fn delegate(&self, directory: FileId) -> Option<()> {

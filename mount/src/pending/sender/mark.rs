@@ -44,20 +44,20 @@ impl DerefMut for CoreGuard<'_> {
 
 impl Drop for CoreGuard<'_> {
     fn drop(&mut self) {
-        let is_lacking = self.is_lost.load(Ordering::Acquire) || !self.is_sent(self.last_change());
-        self.core.record.iter().for_each(|record| record.set(0, is_lacking.into()));
+        let has_unsent = self.is_lost.load(Ordering::Acquire) || !self.is_sent(self.last_change());
+        self.core.record.iter().for_each(|record| record.set(0, has_unsent.into()));
     }
 }
 
 impl WriteBehindSender {
     pub fn resume(&self, journal: &Arc<Journal>, inherited: &mut Inherited) {
         let mut guard = self.core();
-        let (record, [is_lacking], _) = inherited
+        let (record, [has_unsent], _) = inherited
             .take(Kind::Delayed)
             .next()
             .unwrap_or_else(|| (journal.add(Kind::Delayed, &[0], &[]), [0], vec![]));
         guard.core.record = Some(record);
-        if is_lacking != 0 {
+        if has_unsent != 0 {
             self.is_lost.store(true, Ordering::Release);
             tracing::error!(mount = %self.name, "delayed changes are lost, because a worker has ended before it had sent them: unmount, mount again, and repeat the last changes");
         }

@@ -19,7 +19,7 @@ const FILES_KEPT: Duration = Duration::from_secs(300);
 
 impl WriteBehindSender {
     pub(super) async fn reserve_numbers(&self) -> client::Result<()> {
-        let Ok(_alone) = self.reserving.try_lock() else { return Ok(()) };
+        let Ok(_alone) = self.reserve_lock.try_lock() else { return Ok(()) };
         if self.core().numbers_left() >= NUMBERS_LOW {
             return Ok(());
         }
@@ -48,16 +48,16 @@ impl WriteBehindSender {
         };
         let (mut taken, left) = take();
         if taken.is_none() {
-            let _alone = self.reserving.lock().await;
+            let _alone = self.reserve_lock.lock().await;
             taken = take().0;
             if taken.is_none() {
                 self.reserve_files(directory, &policy).await.ok()?;
                 taken = take().0;
             }
-        } else if left < FILES_LOW && self.reserving.try_lock().is_ok() {
+        } else if left < FILES_LOW && self.reserve_lock.try_lock().is_ok() {
             let (sender, policy) = (self.clone(), policy.clone());
             tokio::spawn(async move {
-                let _alone = sender.reserving.lock().await;
+                let _alone = sender.reserve_lock.lock().await;
                 let has = sender.files.lock().get(&policy).map_or(0, VecDeque::len);
                 if has < FILES_LOW {
                     // If this fails, the next program that needs a file tries again.

@@ -1,6 +1,6 @@
 //! Saves the kernel's cached inodes and names in the journal, and restores them.
 
-use super::{Class, Inode, KernelInodes};
+use super::{Inode, InodeClass, KernelInodes};
 use crate::journal::{Inherited, Journal, Kind, Record};
 use crate::kernel::attr::{dot_attr, nanos, time};
 use client::boot_time;
@@ -81,8 +81,8 @@ impl Inode {
     }
 
     fn with(record: Record) -> Inode {
-        let (view, turn, class, attr, cleared_mode) = (None, None, None, None, None);
-        Inode { record, answers: 0, view, turn, names: vec![], class, attr, cleared_mode, acls: 0 }
+        let (view, refresh_lock, class, attr, cleared_mode) = (None, None, None, None, None);
+        Inode { record, lookups: 0, view, refresh_lock, names: vec![], class, attr, cleared_mode, acls: 0 }
     }
 
     pub(super) fn save(&self) {
@@ -95,7 +95,7 @@ impl Inode {
         self.record.set(2, flags);
         self.record.set(4, self.cleared_mode.map_or(NO_MODE, u64::from));
         self.record.set(5, self.acls.into());
-        self.record.set(1, self.answers);
+        self.record.set(1, self.lookups);
     }
 }
 
@@ -104,9 +104,9 @@ impl KernelInodes {
     /// whether the handle is writable.
     pub fn resume(&self, inherited: &mut Inherited, handles: impl Iterator<Item = (FileId, bool)>) {
         let (mut table, now, mut unanswered) = (self.table(), boot_time(), vec![]);
-        for (record, [id, answers, flags, length, mode, acls], _) in inherited.take(Kind::Inode) {
+        for (record, [id, lookups, flags, length, mode, acls], _) in inherited.take(Kind::Inode) {
             let id = FileId(id);
-            let class = [Class::Regular, Class::Directory, Class::Other]
+            let class = [InodeClass::Regular, InodeClass::Directory, InodeClass::Other]
                 .into_iter()
                 .find(|class| *class as u64 == flags & CLASS);
             let view = (flags & HAS_VIEW != 0)
@@ -115,9 +115,9 @@ impl KernelInodes {
             self.set_id_files.fetch_add(cleared_mode.iter().len(), Ordering::Release);
             table.inodes.insert(
                 id,
-                Inode { answers, view, class, cleared_mode, acls: acls as u32, ..Inode::with(record) },
+                Inode { lookups, view, class, cleared_mode, acls: acls as u32, ..Inode::with(record) },
             );
-            if answers == 0 {
+            if lookups == 0 {
                 unanswered.push(id);
             }
         }
@@ -129,7 +129,7 @@ impl KernelInodes {
         for (record, [directory, id], name) in inherited.take(Kind::Name) {
             table.insert_name(&(FileId(directory), name), FileId(id), record);
         }
-        let is_unnamed = |inode: &Inode| inode.class == Some(Class::Regular) && inode.names.is_empty();
+        let is_unnamed = |inode: &Inode| inode.class == Some(InodeClass::Regular) && inode.names.is_empty();
         table.unnamed =
             table.inodes.iter().filter(|(_, inode)| is_unnamed(inode)).map(|(id, _)| *id).collect();
         drop(table);

@@ -7,18 +7,18 @@ fn a_view_stays_while_the_kernel_knows_the_file_or_has_it_open() {
     let (inodes, id) = (KernelInodes::new(Journal::empty()), FileId(7));
     let length = || inodes.view(id, |view| view.length());
     inodes.add_handle(id, 5);
-    inodes.count_answer(id);
+    inodes.count_lookup(id);
     assert_eq!(inodes.view_or_new(id, 9, |view| view.length()), Some(5));
     inodes.forget(id, 1);
     assert_eq!((length(), inodes.contains(id)), (Some(5), false));
-    inodes.count_answer(id);
+    inodes.count_lookup(id);
     inodes.remove_handle(id, false);
-    assert_eq!((length(), inodes.turn(id).is_some()), (Some(5), false));
+    assert_eq!((length(), inodes.refresh_lock(id).is_some()), (Some(5), false));
     inodes.forget(id, 1);
     assert!(inodes.table().inodes.is_empty());
 }
 
-fn place(directory: u64, name: &str) -> EntryName {
+fn entry_name(directory: u64, name: &str) -> EntryName {
     (FileId(directory), name.into())
 }
 
@@ -30,16 +30,16 @@ fn file(id: u64) -> FileAttr {
 fn a_file_is_unnamed_from_the_loss_of_its_last_name_until_it_is_forgotten() {
     let known = KernelInodes::new(Journal::empty());
     for (name, id) in [("a", 7), ("b", 7), ("new", 8), ("other", 9)] {
-        known.count_answer(FileId(id));
-        known.record_name(&place(1, name), FileId(id), &file(id));
+        known.count_lookup(FileId(id));
+        known.record_name(&entry_name(1, name), FileId(id), &file(id));
     }
-    known.remove_name(&place(1, "a"));
-    known.rename(&place(1, "new"), &place(1, "other"), true);
+    known.remove_name(&entry_name(1, "a"));
+    known.rename(&entry_name(1, "new"), &entry_name(1, "other"), true);
     assert_eq!(known.unnamed_files(), []);
-    assert_eq!(known.names_of(FileId(9)), [place(1, "new")]);
-    known.rename(&place(1, "other"), &place(1, "b"), false);
-    known.count_answer(FileId(10));
-    known.record_name(&place(1, "new"), FileId(10), &file(10));
+    assert_eq!(known.names_of(FileId(9)), [entry_name(1, "new")]);
+    known.rename(&entry_name(1, "other"), &entry_name(1, "b"), false);
+    known.count_lookup(FileId(10));
+    known.record_name(&entry_name(1, "new"), FileId(10), &file(10));
     assert_eq!(known.unnamed_files(), [FileId(7), FileId(9)]);
     assert_eq!(known.named_files(FileId(0), 9), [FileId(8), FileId(10)]);
     assert_eq!(known.named_files(FileId(8), 9), [FileId(10)]);
@@ -58,11 +58,11 @@ fn a_file_is_unnamed_from_the_loss_of_its_last_name_until_it_is_forgotten() {
 #[test]
 fn a_directory_has_one_name() {
     let (known, id) = (KernelInodes::new(Journal::empty()), FileId(7));
-    known.count_answer(id);
-    known.record_name(&place(1, "d"), id, &dot_attr(INodeNo(7)));
-    known.record_name(&place(2, "d"), id, &dot_attr(INodeNo(7)));
-    assert_eq!(known.names_of(id), [place(2, "d")]);
-    known.remove_name(&place(2, "d"));
+    known.count_lookup(id);
+    known.record_name(&entry_name(1, "d"), id, &dot_attr(INodeNo(7)));
+    known.record_name(&entry_name(2, "d"), id, &dot_attr(INodeNo(7)));
+    assert_eq!(known.names_of(id), [entry_name(2, "d")]);
+    known.remove_name(&entry_name(2, "d"));
     assert_eq!((known.names_of(id), known.unnamed_files()), (vec![], vec![]));
     assert!(known.last_attr(id).is_some());
 }
@@ -70,7 +70,7 @@ fn a_directory_has_one_name() {
 #[test]
 fn a_file_loses_the_bits_that_the_kernel_was_told_last() {
     let (ids, file) = (KernelInodes::new(Journal::empty()), FileId(7));
-    ids.count_answer(file);
+    ids.count_lookup(file);
     assert_eq!(ids.mode_without_set_ids(file), None);
     ids.record_mode(file, 0o6755);
     assert_eq!((ids.mode_without_set_ids(file), ids.mode_without_set_ids(FileId(8))), (Some(0o755), None));
@@ -88,8 +88,8 @@ fn a_file_loses_the_bits_that_the_kernel_was_told_last() {
 fn a_file_that_was_looked_up_again_before_it_was_let_go_loses_its_bits() {
     let (inodes, attr) = (KernelInodes::new(Journal::empty()), Attr { mode: 0o4755, ..ATTR });
     for _ in 0..2 {
-        inodes.count_answer(attr.file);
-        inodes.record_rights(&attr);
+        inodes.count_lookup(attr.file);
+        inodes.record_permissions(&attr);
     }
     inodes.forget(attr.file, 1);
     assert_eq!(inodes.mode_without_set_ids(attr.file), Some(0o755));
@@ -102,19 +102,19 @@ fn only_inodes_with_lists_are_asked_for() {
     let (inodes, file) = (KernelInodes::new(Journal::empty()), ATTR.file);
     let [access, default] = ACL_XATTRS;
     let lacks = |name| inodes.lacks_acl(file, name);
-    inodes.count_answer(file);
+    inodes.count_lookup(file);
     assert!(lacks(access) && !lacks(b"user.a"));
     inodes.record_xattr(file, access);
     assert!(!lacks(access) && lacks(default));
-    inodes.record_rights(&Attr { device: 2, ..ATTR });
+    inodes.record_permissions(&Attr { device: 2, ..ATTR });
     assert!(lacks(access) && !lacks(default));
-    inodes.record_rights(&ATTR);
+    inodes.record_permissions(&ATTR);
     assert!(lacks(default));
-    inodes.record_rights(&Attr { device: 2, kind: FileKind::BlockDevice, ..ATTR });
+    inodes.record_permissions(&Attr { device: 2, kind: FileKind::BlockDevice, ..ATTR });
     assert!(lacks(default), "that is the number of a device");
     inodes.record_xattr(file, access);
     for other in (100..200).map(FileId) {
-        inodes.count_answer(other);
+        inodes.count_lookup(other);
         inodes.record_xattr(other, access);
         inodes.forget(other, 1);
     }
@@ -127,19 +127,19 @@ fn the_next_worker_knows_what_the_kernel_was_told() {
     let (known, attr) = (KernelInodes::new(journal.clone()), Attr { mode: 0o4755, device: 1, ..ATTR });
     let (id, deleted, forgotten) = (attr.file, FileId(1008), FileId(1009));
     for (name, id) in [("a", id), ("b", id), ("deleted", deleted), ("forgotten", forgotten)] {
-        known.count_answer(id);
-        known.record_name(&place(1, name), id, &file(id.0));
+        known.count_lookup(id);
+        known.record_name(&entry_name(1, name), id, &file(id.0));
     }
-    known.record_rights(&attr);
+    known.record_permissions(&attr);
     known.view_or_new(id, 5, |view| view.begin_fill(client::boot_time(), 0..5, 1));
-    known.remove_name(&place(1, "a"));
-    known.remove_name(&place(1, "deleted"));
+    known.remove_name(&entry_name(1, "a"));
+    known.remove_name(&entry_name(1, "deleted"));
     known.forget(forgotten, 1);
 
     let (journal, mut inherited) = journal.after_crash();
     let next = KernelInodes::new(journal);
     next.resume(&mut inherited, [(id, true)].into_iter());
-    assert_eq!((next.names_of(id), next.unnamed_files()), (vec![place(1, "b")], vec![deleted]));
+    assert_eq!((next.names_of(id), next.unnamed_files()), (vec![entry_name(1, "b")], vec![deleted]));
     assert_eq!((next.mode_without_set_ids(id), next.lacks_acl(id, ACL_XATTRS[0])), (Some(0o755), false));
     assert_eq!(
         next.view(id, |view| (view.length(), view.has_pages(), view.is_open())),
