@@ -32,7 +32,6 @@ pub fn of_secret(secret: &Secret) -> anyhow::Result<ClientFile> {
     file.with_context(|| format!("Secret {}", secret.name_any()))
 }
 
-/// A new Secret with one entry.
 pub fn secret(name: &str, kind: &str, entry: &str, content: Vec<u8>) -> Secret {
     Secret {
         metadata: ObjectMeta { name: Some(name.into()), ..ObjectMeta::default() },

@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 
 const BEAT_EVERY: Duration = Duration::from_secs(5);
 
-/// The writer of the heartbeat file.
 pub struct Heartbeat {
     path: PathBuf,
     /// When the file was last written, and its text.

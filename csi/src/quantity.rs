@@ -4,7 +4,6 @@ use anyhow::Context;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use std::collections::BTreeMap;
 
-/// The entry `storage` of a list of resources.
 pub fn storage(resources: &Option<BTreeMap<String, Quantity>>) -> Option<&Quantity> {
     resources.as_ref()?.get("storage")
 }

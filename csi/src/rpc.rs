@@ -77,7 +77,6 @@ pub fn unknown(request: Request) -> Reply {
     unary(request, async |_: Empty| Err::<Empty, _>(status))
 }
 
-/// Answers a call with a fixed message.
 pub fn constant(request: Request, answer: impl prost::Message + 'static) -> Reply {
     unary(request, async |_: Empty| Ok(answer))
 }

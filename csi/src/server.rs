@@ -105,7 +105,6 @@ pub async fn run(step: Step) -> anyhow::Result<()> {
 }
 
 impl Prepare {
-    /// The address of this pod's master.
     fn master_address(&self) -> Option<&String> {
         self.masters.iter().find(|address| address.starts_with(&format!("{}.", self.pod)))
     }

@@ -155,7 +155,6 @@ struct Page {
     /// The position of the first entry.
     first: u64,
     entries: Vec<DirEntry>,
-    /// Whether more entries follow.
     has_more: bool,
 }
 
@@ -174,7 +173,6 @@ impl Page {
     }
 }
 
-/// The entries of a page from a given position to its end.
 pub struct PageTail {
     page: Arc<Page>,
     skip: usize,

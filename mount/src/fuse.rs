@@ -58,7 +58,6 @@ pub const SYNC_XATTR: &str = "system.cairn.sync";
 /// Otherwise umount(8) would block on unreachable masters.
 const CACHED_REPLY_AFTER: Duration = Duration::from_secs(5);
 
-/// Dispatches the kernel's FUSE requests to `Mount`.
 pub struct Dispatcher {
     mount: Arc<Mount>,
     view: Arc<KernelView>,
@@ -166,7 +165,6 @@ impl Dispatcher {
         (self.view.id(parent), name.as_bytes().to_vec())
     }
 
-    /// Fails if a handle has lost data or a lock.
     fn check_handle(&self, ino: INodeNo, handle: FileHandle) -> Result<(), fuser::Errno> {
         Ok(self.mount.check_handle(self.view.id(ino), handle)?)
     }

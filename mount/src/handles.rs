@@ -121,7 +121,6 @@ impl OpenInode {
     }
 }
 
-/// Whether programs can change data through a handle.
 pub fn is_writer(handle: FileHandle) -> bool {
     access_mode(handle) != libc::O_RDONLY
 }
@@ -318,7 +317,6 @@ impl Handles {
         self.table().get(&file).is_some_and(|open| open.can_be_mapped)
     }
 
-    /// Called after a program has truncated a file to length 0.
     pub fn on_emptied(&self, file: FileId) {
         let handles: Vec<u64> =
             self.table().get(&file).iter().flat_map(|open| open.handles.keys().copied()).collect();

@@ -44,7 +44,6 @@ const CRASH_WINDOW: Duration = Duration::from_secs(60);
 const CRASHES_TO_REFUSE: usize = 2;
 const CRASHES_TO_END: usize = 5;
 
-/// The configuration of a keeper.
 pub struct KeeperConfig {
     /// The mount point: an absolute path without links.
     pub point: PathBuf,
@@ -64,7 +63,6 @@ enum Event {
     Stop,
 }
 
-/// A worker that does not serve yet.
 struct StandbyWorker {
     process: WorkerProcess,
     started: Instant,
@@ -102,7 +100,6 @@ struct Keeper<'a> {
     last_good_binary: File,
     serving: Option<WorkerProcess>,
     next: Option<StandbyWorker>,
-    /// Retired workers that have not exited yet.
     retired: Vec<WorkerProcess>,
     restart: Option<Restart>,
     vacancy: Option<Vacancy>,
@@ -202,7 +199,6 @@ impl<'a> Keeper<'a> {
         }
     }
 
-    /// The time until the keeper next polls its workers.
     fn poll_interval(&mut self) -> Duration {
         let is_ending = self.workers().any(|worker| worker.is_ending());
         match self.ownership {

@@ -46,7 +46,6 @@ pub(crate) fn invalidates_negative_entries() -> bool {
     *DROPS
 }
 
-/// The first two numbers of the kernel's release.
 fn kernel_version() -> (u32, u32) {
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(|number| number.parse().unwrap_or(0));
@@ -66,7 +65,6 @@ pub struct MountEntry {
     pub kind: String,
     /// The mount source, as in the first column of fstab.
     pub source: String,
-    /// Whether this mount point is read-only.
     pub is_read_only: bool,
     /// The user who has mounted a FUSE file system.
     pub(crate) owner: Option<u32>,
@@ -82,7 +80,6 @@ fn clusters_among(entries: Vec<MountEntry>) -> Vec<(PathBuf, String)> {
     clusters.map(|entry| (entry.point, entry.source)).collect()
 }
 
-/// All mounts that this process sees.
 pub(crate) fn mount_entries() -> io::Result<Vec<MountEntry>> {
     Ok(parse_mountinfo(&std::fs::read("/proc/self/mountinfo")?))
 }

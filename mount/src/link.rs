@@ -37,7 +37,6 @@ pub const FLUSH_EAGERLY: u8 = b'W';
 /// From the keeper: the worker shall save everything, return its locks, and end.
 pub const STOP: u8 = b'E';
 
-/// A packet of a link.
 pub struct Message {
     pub code: u8,
     pub text: String,

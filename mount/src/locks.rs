@@ -72,7 +72,6 @@ impl Locks {
         &self.table
     }
 
-    /// Locks a range for a program.
     pub async fn lock(self: &Arc<Self>, request: LockRequest, revalidate: Revalidate<'_>) -> Outcome<()> {
         self.table.mark_used();
         let locked = self.acquire(&request, revalidate).await;
@@ -284,7 +283,6 @@ impl Locks {
         self.return_if_contended(target).await
     }
 
-    /// Releases all locks held through a handle.
     pub async fn unlock_handle(&self, file: FileId, handle: u64) {
         self.table.unlock_handle(file, handle);
         for target in both_lock_kinds(file) {

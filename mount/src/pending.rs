@@ -159,7 +159,6 @@ impl Pending {
         self.sender.as_ref().map_or(id, |sender| sender.core().known_above(id))
     }
 
-    /// Refuses writes after changes were lost.
     pub fn check_lost(&self) -> Outcome<()> {
         self.sender.as_ref().map_or(Ok(()), |sender| sender.check())
     }

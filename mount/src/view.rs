@@ -34,9 +34,7 @@ pub struct KernelView {
     cache: Cache,
     /// The mounted directory, which the kernel calls inode 1.
     root: FileId,
-    /// The last known attributes of the mounted directory.
     root_attr: Mutex<Attr>,
-    /// The last known `statfs` figures of the mounted directory.
     last_space: Mutex<Option<replies::Space>>,
     inodes: KernelInodes,
     /// Whether the masters support access control lists. Earlier builds do not.

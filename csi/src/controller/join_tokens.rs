@@ -45,10 +45,8 @@ pub async fn supply(
 }
 
 struct TokenSupply {
-    /// The name of the StatefulSet.
     stateful_set: String,
     is_for_masters: bool,
-    /// When the token in the Secret was made.
     created_at: Option<Instant>,
 }
 

@@ -146,7 +146,6 @@ impl Kubernetes {
         Ok(View { claims, volumes, classes, secrets, ..old })
     }
 
-    /// Logs a change that the controller has made.
     pub fn log_step(&self, subject: &str, what: &str) {
         tracing::info!("{subject}: {what}");
         if self.steps_left.fetch_sub(1, Relaxed) == 1 {

@@ -14,11 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 const EVENTS_MAX: usize = 8;
 
 pub struct Rounds {
-    /// The name of the controller's own Secret.
     own_secret: String,
     /// The volumes that the next round looks at in any case.
     pending_volumes: BTreeSet<String>,
-    /// The Secrets that the next round checks for renewal.
     outdated_secrets: BTreeSet<String>,
     /// The volumes whose claims have got a warning event about the current outage.
     warned: BTreeSet<String>,

@@ -22,7 +22,6 @@ const COPIES_MAX: usize = 4;
 /// Limit of concurrent copies per namespace, so that other namespaces do not starve.
 const NAMESPACE_COPIES_MAX: usize = 2;
 
-/// A task that a round suggests.
 pub struct Planned {
     pub task: Task,
     /// The cached objects from which the task was planned, if they must be reread before it runs.

@@ -103,7 +103,6 @@ impl Layout {
         &self.driver
     }
 
-    /// Whether the controller has `--guard-claims`.
     pub fn guards_claims(&self) -> bool {
         self.guards_claims
     }
@@ -258,7 +257,6 @@ impl SnapshotHandle {
         SnapshotHandle::new(Handle::parse(volume)?, name)
     }
 
-    /// The path of the snapshot's files in the cluster.
     pub fn path(&self) -> String {
         format!("@{}/.snapshot/{}", self.volume.directory, self.name)
     }

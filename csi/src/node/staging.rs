@@ -27,7 +27,6 @@ pub struct Staging {
     busy: Mutex<BTreeSet<PathBuf>>,
 }
 
-/// An exclusive lock on mounting and unmounting at one path.
 struct PathLock<'a>(&'a Staging, &'a Path);
 
 impl Drop for PathLock<'_> {

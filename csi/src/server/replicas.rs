@@ -24,7 +24,6 @@ async fn statuses(server: &Server) -> anyhow::Result<Vec<Status>> {
     }
 }
 
-/// The reason why the server must not stop yet, if any.
 pub async fn reason_to_wait(server: &Server, is_master: bool) -> anyhow::Result<Option<&'static str>> {
     let all = statuses(server).await?;
     Ok(match is_master {

@@ -39,7 +39,6 @@ pub struct Admission {
     gate_opened: Condvar,
 }
 
-/// Counts a request as in progress.
 struct InProgress(Arc<Admission>);
 
 impl Drop for InProgress {

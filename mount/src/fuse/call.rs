@@ -73,7 +73,6 @@ impl Call<'_> {
         });
     }
 
-    /// Runs an operation without a result, and answers.
     pub fn run_empty<F: Future<Output = Outcome<()>> + Send + 'static>(
         self,
         reply: ReplyEmpty,
@@ -83,7 +82,6 @@ impl Call<'_> {
         self.answer(reply, done, |reply, _, ()| reply.ok());
     }
 
-    /// Creates an inode, and answers.
     pub fn make(self, reply: ReplyEntry, place: EntryName, new: NewInode, mode: u32, owner: fuser::Owner) {
         let request = EntryRequest::new(place.clone(), self.caller);
         let owner = Owner { uid: owner.uid, gid: owner.gid };

@@ -118,7 +118,6 @@ impl ReadDispatcher {
         self.read_remote(wanted, reply).await
     }
 
-    /// Answers with data that servers send.
     async fn read_remote(self: Arc<ReadDispatcher>, wanted: ReadRequest, reply: PendingReply) {
         let ReadRequest { id, offset, size, caller } = wanted;
         let mount = self.mount.clone();

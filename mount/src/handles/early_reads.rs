@@ -79,7 +79,6 @@ impl EarlyReads {
         reads.retain(|(of, its, _)| *of != attr.file || is_steady && *its == version(attr));
     }
 
-    /// Removes and returns a file's prefetched read.
     pub fn take(&self, file: FileId) -> Option<FirstRead> {
         let mut reads = self.0.lock();
         let at = reads.iter().position(|(of, ..)| *of == file)?;

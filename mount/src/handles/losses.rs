@@ -81,7 +81,6 @@ impl Losses {
         }
     }
 
-    /// Records that data written to a file is lost.
     pub fn add(&self, file: FileId, errno: Errno) {
         let record = self.journal.add(Kind::Loss, &[file.0, errno.0 as u64, 0, 0, 0], &[]);
         let mut loss = Loss { record, errno, flags: 0, server: None };

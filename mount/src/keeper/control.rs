@@ -78,7 +78,6 @@ pub fn listen(device: &str, on_restart: impl Fn(RestartClient) + Send + 'static)
     std::thread::Builder::new().name("control".into()).spawn(serve).map(drop)
 }
 
-/// A connection to the keeper of a mount.
 pub struct KeeperConnection(UnixStream);
 
 impl KeeperConnection {
@@ -109,7 +108,6 @@ impl KeeperConnection {
         })
     }
 
-    /// The command line with which the mount was made.
     pub fn command_line(&self) -> io::Result<Vec<OsString>> {
         let line = std::fs::read(format!("/proc/{}/cmdline", peer(&self.0)?.pid()))?;
         let words = line.strip_suffix(&[0]).unwrap_or(&line).split(|byte| *byte == 0);

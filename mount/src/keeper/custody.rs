@@ -42,7 +42,6 @@ impl Connection {
     }
 }
 
-/// What a keeper shall do with its mount.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeeperCommand {
     Continue,
@@ -52,10 +51,8 @@ pub enum KeeperCommand {
     Stop,
 }
 
-/// Why a keeper has returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExitReason {
-    /// The mount has ended.
     Ended,
     /// The mount goes on, and none of this keeper's workers serves it.
     HandedOver,

@@ -17,7 +17,6 @@ use std::time::{Duration, Instant};
 /// long.
 const STUCK_AFTER: Duration = Duration::from_millis(100);
 
-/// How a worker has ended.
 pub struct WorkerExit {
     /// `None` if the worker is stuck: a thread waits for a page whose read only the next worker can answer.
     pub status: Option<ExitStatus>,
@@ -50,7 +49,6 @@ pub struct WorkerProcess {
     is_link_closed: bool,
     /// Whether the worker was asked to hand the mount over, and has not refused.
     is_handing_over: bool,
-    /// When the worker was first seen dead.
     dead_since: Option<Instant>,
 }
 

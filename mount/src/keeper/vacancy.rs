@@ -14,13 +14,11 @@ pub struct Vacancy {
     failure: Option<(Instant, String)>,
 }
 
-/// What the keeper has to do about a vacancy.
 pub enum VacancyAction {
     Nothing,
     /// Fail the waiting requests, as a worker does whose masters are unreachable. A planned restart must not
     /// end the mount.
     RefuseCalls,
-    /// End the mount, for this reason.
     EndMount(String),
 }
 

@@ -11,7 +11,6 @@ use std::time::{Duration, SystemTime};
 /// Recommended size of reads and writes, in bytes.
 const BLOCK_SIZE: u32 = 128 * 1024;
 
-/// Attributes for the kernel.
 #[derive(Clone, Debug)]
 pub struct KernelAttr {
     pub attr: Attr,
@@ -84,7 +83,6 @@ pub fn file_type(kind: FileKind) -> FileType {
     }
 }
 
-/// The kind of file that a mode contains.
 pub fn kind_of(mode: u32) -> Option<FileKind> {
     match mode & libc::S_IFMT {
         libc::S_IFREG | 0 => Some(FileKind::File),

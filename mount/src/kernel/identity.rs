@@ -23,7 +23,6 @@ pub struct Identity {
     pub root: Vec<u8>,
     /// The addresses of the masters, separated by commas.
     pub masters: String,
-    /// The credential file of the mount, if it has one.
     pub credential_file: Option<PathBuf>,
 }
 

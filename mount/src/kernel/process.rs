@@ -99,7 +99,6 @@ impl CallingProcess {
         groups.split_whitespace().any(|its| its.parse() == Ok(group))
     }
 
-    /// The number of the thread's current system call.
     fn system_call(self) -> Option<i64> {
         for _ in 0..SYSCALL_READ_ATTEMPTS {
             let line = self.read_proc("syscall")?;
@@ -175,7 +174,6 @@ impl CallingProcess {
     }
 }
 
-/// A request that is being carried out.
 struct RunningRequest<T> {
     request: Arc<Request>,
     /// Boxed, since the future is large, and each move would copy it.
@@ -191,7 +189,6 @@ impl<T: Send + 'static> RunningRequest<T> {
 
 /// Wakes all waiting requests every `TICK`. A timer for each request would wake a thread for each.
 struct Ticks {
-    /// Whether the ticker thread is running.
     is_running: AtomicBool,
     /// Whether any request has waited since the last tick.
     is_awaited: AtomicBool,
@@ -239,7 +236,6 @@ struct Signals {
     pending: u64,
     /// Signals for which the program has a handler.
     handled: u64,
-    /// The program has given its memory back: it is exiting.
     is_exiting: bool,
 }
 

@@ -23,7 +23,6 @@ const LEASE: Span = Span::from_ms(LOCK_LEASE_MS * (100 - DRIFT_PERCENT) / 100);
 /// Maximum of claims returned at a time.
 const RETURNED_CLAIMS_MAX: usize = 64;
 
-/// A lock that a program requests.
 #[derive(Clone, Copy, Debug)]
 pub struct LockRequest {
     pub target: Lockable,
@@ -33,7 +32,6 @@ pub struct LockRequest {
     /// The file handle through which the lock is requested.
     pub handle: u64,
     pub pid: u32,
-    /// Whether the program waits until it can have the lock.
     pub waits: bool,
 }
 
@@ -161,7 +159,6 @@ impl FileLocks {
         if is_refused { Err(Errno::ENOLCK) } else { Ok(()) }
     }
 
-    /// The conflicting locks of other owners.
     fn conflicts(&self, request: &LockRequest) -> Vec<(u64, LockRange, u32)> {
         let others = self.owners.iter().filter(|(other, _)| **other != request.owner);
         let in_the_way =
@@ -249,7 +246,6 @@ impl LockTable {
         self.used.store(true, Ordering::Relaxed);
     }
 
-    /// Completes when locks are released or lost.
     pub(super) fn changed(&self) -> Notified<'_> {
         self.changed.notified()
     }
@@ -297,13 +293,11 @@ impl LockTable {
         }
     }
 
-    /// Whether an owner has locked something.
     pub fn has_locked(&self, target: Lockable, owner: u64) -> bool {
         let used = self.used.load(Ordering::Relaxed);
         used && self.state().files.get(&target).is_some_and(|file| file.owners.contains_key(&owner))
     }
 
-    /// Whether a lock is held through this handle.
     pub fn has_lock_through(&self, file: FileId, handle: u64) -> bool {
         if !self.used.load(Ordering::Relaxed) {
             return false;
@@ -418,7 +412,6 @@ impl LockTable {
         }
     }
 
-    /// How long a lease still lasts, unless it has ended.
     pub(super) fn time_left(&self, holder: ClientId) -> Option<Duration> {
         let state = self.state();
         let lease = state.lease.as_ref().filter(|lease| lease.holder == holder)?;

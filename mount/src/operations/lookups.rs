@@ -93,7 +93,6 @@ impl Mount {
         })
     }
 
-    /// Looks a name up for a thread of a program.
     pub async fn lookup(
         &self,
         EntryRequest { place, thread, requested_at }: EntryRequest,

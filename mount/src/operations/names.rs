@@ -108,7 +108,6 @@ impl Mount {
         Ok(())
     }
 
-    /// Creates a hard link.
     pub async fn link(&self, id: FileId, place: EntryName) -> Outcome<Attr> {
         let (from, to) = (inode_path(id), path_of(&place)?);
         if let Some(linked) = self.pending.try_link_delayed(id, &place).await? {

@@ -101,7 +101,6 @@ impl Mount {
         self.handles.small_files().on_open(&self.client, directory, attr, |file| self.is_unread(file))
     }
 
-    /// Opens a file that was just created.
     pub(super) async fn open_new(&self, seen: &ExactStat, handle: FileHandle) {
         let open = self.handles.open(&self.client, seen, handle, true, None);
         self.seal_after_close(seen.attr.file);

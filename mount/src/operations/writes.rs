@@ -31,7 +31,6 @@ pub struct WriteRequest {
     pub path: WritePath,
     /// Whether the kernel is writing back pages of a memory mapping, which leaves its cache valid.
     pub is_write_back: bool,
-    /// Whether the file keeps its set-id bits.
     pub keeps_set_ids: bool,
     pub caller: CallingProcess,
 }
@@ -292,7 +291,6 @@ impl Mount {
         to.clone_range(&from, range, at).await.map_err(Errno::from)
     }
 
-    /// Carries out fallocate(2).
     pub async fn allocate(
         self: Arc<Self>,
         id: FileId,

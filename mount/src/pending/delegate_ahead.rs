@@ -37,7 +37,6 @@ pub struct PrefetchPlan {
 }
 
 impl DelegationPredictor {
-    /// Records where the kernel has found a directory.
     pub fn record_directory(&mut self, directory: &Attr, parent: FileId) {
         if self.seen.len() >= SEEN_MAX {
             self.seen.clear();

@@ -59,7 +59,6 @@ struct DeferredState {
     changes: Option<Changes>,
     /// The request in flight with earlier changes, if any.
     sending: Option<JoinHandle<()>>,
-    /// Whether the deferral has ended for this file.
     has_ended: bool,
 }
 
@@ -82,7 +81,6 @@ impl DeferredState {
             && now_ns.saturating_sub(attr.ctime_ns) < NO_OP_WINDOW.as_nanos() as i64
     }
 
-    /// Adds changes to those that will be sent to the masters.
     fn merge(&mut self, changes: Changes, now_ns: i64) {
         let Changes { mode, uid, gid, atime, mtime } = changes;
         let attr = &mut self.attr;

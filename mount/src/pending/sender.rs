@@ -56,16 +56,13 @@ pub struct WriteBehindSender {
     files: Mutex<BTreeMap<Policy, VecDeque<Reserved>>>,
     /// The chunks of new files. With the exact length, programs can read the files without asking the masters.
     chunks: Mutex<HashMap<FileId, ChunkInfo>>,
-    /// Held while inodes are reserved.
     reserve_lock: tokio::sync::Mutex<()>,
     /// Held shared during direct changes at the masters, and exclusively while a delegation is acquired and
     /// its directory listed.
     pub direct_changes: RwLock<()>,
     /// Directories whose delegation was refused: when, and whether the request was only a prefetch.
     refused: Mutex<HashMap<FileId, (Instant, bool)>>,
-    /// Held while delegations are requested.
     request_lock: tokio::sync::Mutex<()>,
-    /// Held by the task that prefetches delegations.
     prefetch_lock: tokio::sync::Mutex<()>,
     predictor: Mutex<DelegationPredictor>,
     tree_removal: Mutex<TreeRemoval>,
@@ -73,7 +70,6 @@ pub struct WriteBehindSender {
     wake: Notify,
     /// Wakes programs when changes were sent.
     progress: Notify,
-    /// The cached contents of new files.
     pub contents: NewContents,
     /// How many programs wait for the masters.
     waiting: AtomicUsize,
@@ -435,7 +431,6 @@ impl WriteBehindSender {
         self.flush_up_to(last, losses).await
     }
 
-    /// Waits until the masters have everything.
     pub async fn send_all(&self) -> Outcome<()> {
         let (last, losses) = {
             let core = self.core();

@@ -47,7 +47,6 @@ impl Pending {
         self.query(|core| core.holds(directory, boot_time()))
     }
 
-    /// Whether the masters lack a delayed change of an inode.
     pub fn has_delayed_change(&self, inode: FileId) -> bool {
         self.query(|core| core.is_pending(inode))
     }
@@ -190,7 +189,6 @@ impl Pending {
         Ok(changed.inspect(|_| sender.notify_queued()))
     }
 
-    /// Creates a directory, a symlink or an empty file.
     pub async fn try_make_delayed(
         &self,
         name: &EntryName,
@@ -217,7 +215,6 @@ impl Pending {
         Ok(removed.map(drop))
     }
 
-    /// Queues the creation of a hard link.
     pub async fn try_link_delayed(&self, file: FileId, name: &EntryName) -> Outcome<Option<Attr>> {
         if !self.sender.as_ref().is_some_and(|sender| sender.can_link()) || !self.holds(name.0) {
             return Ok(None);
@@ -363,14 +360,12 @@ impl Pending {
         self.sender.as_ref().map(|sender| &sender.contents)
     }
 
-    /// Called when a writable handle of a file is released.
     pub fn on_writer_released(&self, file: FileId) {
         if let Some(sender) = &self.sender {
             sender.core().writer_released(file);
         }
     }
 
-    /// Records a write to a file up to the offset `end`.
     pub fn on_written(&self, file: FileId, end: u64) {
         if let Some(sender) = &self.sender {
             sender.core().written(file, end, now_ns());

@@ -239,7 +239,6 @@ impl KernelInodes {
         }
     }
 
-    /// Records that a name leaves the kernel's cache.
     pub fn remove_name(&self, place: &EntryName) {
         self.table().remove_name(place);
     }

@@ -28,7 +28,6 @@ const LOCK_WAIT_MIN: Duration = Duration::from_millis(2);
 /// Interval between attempts to invalidate an inode whose reply is still in flight.
 const RETRY_DELAY: Duration = Duration::from_micros(200);
 
-/// Sends FUSE notifications to the kernel.
 pub struct KernelNotifier {
     notifier: Notifier,
     isolation: Arc<Isolation>,

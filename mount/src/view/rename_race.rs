@@ -62,12 +62,10 @@ impl RecentNames {
         });
     }
 
-    /// Records that a thread's last lookup has failed.
     pub fn on_failed_lookup(&self, thread: u32) {
         self.with(|state| _ = state.threads.remove(&thread));
     }
 
-    /// The last name of a file.
     pub fn last_name(&self, file: FileId) -> Option<EntryName> {
         self.with(|state| state.files.get(&file).map(|resolved| resolved.place.clone()))
     }

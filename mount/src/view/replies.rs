@@ -111,7 +111,6 @@ impl KernelView {
         KernelAttr::exact(attr, read_ns)
     }
 
-    /// Replies with the inode to which a name resolves.
     pub fn reply_entry(self: &Arc<Self>, reply: ReplyEntry, request: &EntryRequest, stat: &KernelAttr) {
         let (began, (attr, ttls)) = (Instant::now(), self.prepare_entry(&request.place, stat));
         if ttls.attr.is_zero() && stat.read_ns > 0 {
@@ -121,7 +120,6 @@ impl KernelView {
         self.invalidate_if_late(began, Some(&request.place), Some(&stat.attr));
     }
 
-    /// Answers with an inode that was just created.
     pub fn reply_new_inode(self: &Arc<Self>, reply: ReplyEntry, request: &EntryRequest, attr: Attr) {
         self.reply_entry(reply, request, &self.new_inode_attr(&request.place, attr));
     }
@@ -197,7 +195,6 @@ impl KernelView {
         }
     }
 
-    /// Answers with attributes that the kernel must not cache.
     fn reply_uncached(&self, reply: ReplyAttr, attr: Attr) {
         reply.attr(&Duration::ZERO, &self.prepare_attr(None, &KernelAttr::inexact(attr)).0);
     }
@@ -215,7 +212,6 @@ impl KernelView {
         }
     }
 
-    /// Answers the kernel that a name does not exist.
     fn reply_absent(self: &Arc<Self>, reply: ReplyEntry, place: &EntryName) {
         self.inodes.remove_name(place);
         let began = Instant::now();

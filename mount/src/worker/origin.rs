@@ -63,7 +63,6 @@ pub fn session_config(options: &Options) -> Config {
 }
 
 impl Origin {
-    /// Collects the parameters for a new mount.
     pub async fn new(client: &Client, identity: Identity, point: &Path) -> io::Result<Origin> {
         // Masters of an earlier build refuse this at once. After a start they may need a moment to agree.
         let agreed =

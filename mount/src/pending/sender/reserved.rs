@@ -35,7 +35,6 @@ impl WriteBehindSender {
         Ok(())
     }
 
-    /// Takes a reserved file for a directory.
     pub async fn take_file(self: &Arc<Self>, directory: FileId) -> Option<(ReservedFile, ChunkInfo)> {
         let policy = self.core().policy(directory)?;
         let take = || {
