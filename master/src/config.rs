@@ -12,12 +12,10 @@ pub const CREDENTIAL: &str = "credential.toml";
 /// The file in a master's directory with the log entry that gives the cluster its authority.
 pub const FOUNDING: &str = "founding";
 
-/// The configuration of a master.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// The id of this master: 1 or more, unique in the cluster, never reused with an empty disk. A cluster with
-    /// certificates gives it; then neither it nor the cluster is in the configuration.
+    /// The id of this master: 1 or more, unique in the cluster, never reused with an empty disk. A cluster with certificates assigns the id; `id` and `cluster` are then omitted.
     #[serde(default, skip_serializing_if = "is_unset")]
     pub id: u64,
     /// The cluster: 16 hexadecimal digits, the same on all masters.
@@ -30,7 +28,7 @@ pub struct Config {
     /// Address on which the master serves its metrics by HTTP: "address:port". By default it does not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http: Option<String>,
-    /// A file with the password of the dashboard, which is served there, too. By default the dashboard answers only
+    /// A file with the password of the dashboard, which is served at `http`. By default the dashboard answers only
     /// this machine. A relative path starts at the directory of this file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http_token_file: Option<PathBuf>,
@@ -54,9 +52,7 @@ pub struct Config {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ConfiguredMaster {
-    /// Its id.
     pub id: u64,
-    /// Its address.
     pub addr: String,
 }
 
@@ -195,7 +191,6 @@ impl Config {
         None
     }
 
-    /// The cluster's id.
     pub fn cluster_id(&self) -> common::ClusterId {
         common::ClusterId(u64::from_str_radix(&self.cluster, 16).expect("checked"))
     }

@@ -18,10 +18,10 @@ use std::time::Duration;
 
 /// How long the other masters in a new master's configuration have to answer.
 const ASK_LIMIT: Duration = Duration::from_millis(1000);
-/// Pause between attempts to write a directory's number.
+/// Pause between attempts to write a directory's UUID.
 const NUMBER_AGAIN: Duration = Duration::from_secs(5);
-/// What an interrupted `--init` and a separate file system leave in a directory, and what is there first in a
-/// cluster with certificates.
+/// Entries that a directory may contain and still count as empty: `lost+found`, leftovers of an interrupted
+/// `--init`, and credential files.
 const EMPTY_BUT_FOR: [&str; 12] = [
     "lost+found",
     "identity.tmp",
@@ -121,7 +121,7 @@ pub(crate) fn read_if_exists<'a, T>(
     }
 }
 
-/// The random number of a directory, if it has one.
+/// The UUID of a directory, if it has one.
 fn read_number(dir: &Path) -> anyhow::Result<Option<u128>> {
     let path = dir.join("uuid");
     let Some(text) = read_if_exists(&path, std::fs::read_to_string)? else { return Ok(None) };
@@ -129,7 +129,7 @@ fn read_number(dir: &Path) -> anyhow::Result<Option<u128>> {
     number.map(Some).with_context(|| format!("{} is not 32 hexadecimal digits", path.display()))
 }
 
-/// The random number of a directory, which gets one if it has none.
+/// Reads the UUID of a directory, creating it if it is missing.
 fn make_number(dir: &Path) -> anyhow::Result<u128> {
     if let Some(number) = read_number(dir)? {
         return Ok(number);
@@ -139,19 +139,16 @@ fn make_number(dir: &Path) -> anyhow::Result<u128> {
     Ok(number)
 }
 
-/// The random number of the directory that a master uses. Directories of earlier builds have none, and get
-/// one. Other masters are told the number once it is on disk. If the disk is full, the master works without
-/// one until there is space.
+/// The UUID of a master's directory; created on first use for directories of earlier builds. Other masters
+/// learn it only once it is on disk. If the disk is full, the master runs without a UUID until there is
+/// space.
 pub struct DirectoryNumber {
     dir: PathBuf,
     known: OnceLock<u128>,
 }
 
 impl DirectoryNumber {
-    /// For this directory.
-    ///
-    /// # Errors
-    /// There is a number, but it cannot be read.
+    /// Reads or creates the UUID. Fails only if an existing UUID cannot be read.
     pub(crate) fn open(dir: &Path) -> anyhow::Result<DirectoryNumber> {
         let known = read_number(dir)?.map_or_else(OnceLock::new, OnceLock::from);
         let number = DirectoryNumber { dir: dir.into(), known };
@@ -162,7 +159,7 @@ impl DirectoryNumber {
         Ok(number)
     }
 
-    /// The number, once it is on the disk.
+    /// The UUID, once it is on disk.
     pub fn get(&self) -> Option<u128> {
         self.known.get().copied()
     }
@@ -174,7 +171,7 @@ impl DirectoryNumber {
         Ok(())
     }
 
-    /// Tries again until the number is on the disk.
+    /// Retries until the UUID is on disk.
     pub(crate) async fn keep_trying(self: Arc<DirectoryNumber>) {
         while self.get().is_none() {
             tokio::time::sleep(NUMBER_AGAIN).await;
@@ -189,8 +186,8 @@ pub(crate) fn identity(config: &Config) -> String {
     format!("cluster {}\nmaster {}\n", config.cluster, config.id)
 }
 
-/// Whether a directory belongs to this master, and not to none. A directory belongs to one master of one
-/// cluster for good, so that of another master is an error.
+/// Whether the directory belongs to this master; `false` if it has no owner. Ownership is permanent, so
+/// another master's directory is an error.
 pub(crate) fn is_its_own(config: &Config) -> anyhow::Result<bool> {
     match identity_in(&config.dir)? {
         Some(found) if found == identity(config) => Ok(true),

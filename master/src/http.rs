@@ -1,5 +1,4 @@
-//! The HTTP server of a master. Its thread reads counters, and a copy of the state that takes no time
-//! to make. It never waits for the master's own thread, which keeps leases alive, or makes that wait.
+//! The HTTP server of a master. Its thread reads counters, and a copy-on-write clone of the state. It never waits for the master's own thread, which keeps leases alive, or makes that wait.
 
 pub(crate) mod dashboard;
 pub mod html;
@@ -21,7 +20,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 /// A master that lacks more committed entries than this is not ready.
 const BEHIND_MAX: u64 = 10_000;
-/// A follower that has not heard from the leader for this long has none. Until then it has missed several heartbeats.
+/// After this long without a message from the leader (several heartbeats), a follower counts as leaderless.
 const LEADER_SILENT_MAX: Duration = Duration::from_millis(2 * ELECTION_MS_MAX);
 
 /// The routes of the master's HTTP server. `master` is empty until the master has read its state.

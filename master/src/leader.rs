@@ -1,7 +1,6 @@
 //! The leader's side of a master: writes commands to the log with a time and a random number, and decides when
 //! reads may be answered. `master_core::leader` decides about leases of stores, suspicions, repairs and locks; this
-//! passes it the time and the state. This folder owns `Leader` and what waits for it, and knows no connection
-//! or file.
+//! passes it the time and the state. This folder owns `Leader` and its wait queues, and uses no connections or files.
 
 pub(crate) mod batcher;
 pub(crate) mod cache_waits;
@@ -63,7 +62,7 @@ const READ_LEASE_MS: u64 = ELECTION_MS_MAX / 2;
 /// A master that has acknowledged no heartbeat for this long counts as down when the group of masters is to
 /// change. In milliseconds.
 const LIVE_MS: u64 = 2 * ELECTION_MS_MAX;
-/// A store counts as live if it has a lease and was heard of within this time, so it has missed three
+/// A store counts as live if it has a lease and sent a heartbeat within this time, so it has missed three
 /// heartbeats at most.
 pub const HEARD_WITHIN: Duration = Duration::from_millis(900);
 /// Maximum number of commands that wait for a batch. With more, `propose` waits for a place in the queue.
@@ -73,7 +72,6 @@ const QUORUM_LIMIT: Duration = Duration::from_nanos(PROPOSAL_LIMIT.0);
 
 /// The leader's side of a master.
 pub struct Leader {
-    /// The Raft node.
     pub raft: Raft,
     /// The replicated state.
     pub state: Shared,
@@ -91,11 +89,11 @@ pub struct Leader {
     pub space_requested: Mutex<Option<Instant>>,
     /// The clients that wait for locks, and those that have to return lock delegations.
     pub locks: Arc<LockQueues>,
-    /// Wakes those that wait for caches of mounts.
+    /// Wakes tasks that wait on the invalidation of mounts' caches.
     pub cache_wakes: CacheWakes,
-    /// What this master knows as the leader. Lock the state first if both are needed.
+    /// The leader's volatile state. Lock `state` first if both are needed.
     leadership: Mutex<Leadership>,
-    /// Time counts from here.
+    /// The origin of `now`.
     born: Instant,
     waiting: Mutex<Vec<oneshot::Sender<Result<(), NotServing>>>>,
     wake: Notify,
@@ -120,7 +118,7 @@ struct Proposal {
     command: Command,
     /// If set, the command is valid only in this term.
     term: Option<u64>,
-    /// What mounts must not cache until the command is applied.
+    /// Keeps mounts from caching the affected entries until the command is applied.
     mark: Option<CacheMark>,
     answer: oneshot::Sender<Result<Reply, NotServing>>,
 }
@@ -216,7 +214,7 @@ impl Leader {
         self.members_heard(self.live_within)
     }
 
-    /// The same, but a master counts as live only if it has acknowledged something within this time.
+    /// Like `members`, but a master counts as live only if it has acknowledged something within this time.
     pub fn members_heard(&self, within: Duration) -> Option<Members> {
         self.leading_term()?;
         let metrics = self.raft.metrics();
@@ -293,7 +291,7 @@ impl Leader {
         self.redirect().unwrap_or(NOT_LEADER)
     }
 
-    /// Does something as the leader. If this master offers leadership in the meantime, it stops and refuses.
+    /// Runs `work` as the leader. If this master offers leadership meanwhile, cancels the work and refuses.
     async fn while_leading<T>(
         &self,
         work: impl Future<Output = Result<T, NotServing>>,
@@ -353,7 +351,8 @@ impl Leader {
         self.propose_marked(command, term, None).await
     }
 
-    /// The same for a command that concerns what mounts cache.
+    /// Like `propose`, for a command that invalidates mounts' caches. `mark` is held until the command is
+    /// applied.
     pub async fn propose_marked(
         &self,
         command: Command,
@@ -444,18 +443,16 @@ impl Leader {
 
     // --- decisions by this master's clock ---------------------------------------------------
 
-    /// The time by which the leader decides.
+    /// The monotonic time on which the leader's decisions are based.
     pub fn now(&self) -> Time {
         self.time_of(Instant::now())
     }
 
-    /// The same for another moment.
     fn time_of(&self, at: Instant) -> Time {
         Time(at.saturating_duration_since(self.born).as_nanos() as u64)
     }
 
-    /// Forgets what this master knew as the leader of an earlier term, if it has just become the leader. Returns the
-    /// term, if it is the leader.
+    /// Resets the leader's volatile state if a new term has begun. Returns the term, if this master leads.
     pub fn begin_if_new(&self) -> Option<u64> {
         let term = self.leading_term()?;
         if self.leadership.lock().expect("never poisoned").term() < term {
@@ -466,9 +463,8 @@ impl Leader {
         Some(term)
     }
 
-    /// Decides something by the state and what this master knows as the leader. Neither changes in the meantime. The
-    /// caller must not have locked the state: a second lock of the same thread could wait for ever behind one that
-    /// writes.
+    /// Calls `decide` with both the replicated and the leader's volatile state locked. The caller must not
+    /// hold the state's lock: a second read lock could deadlock behind a waiting writer.
     pub fn decide<T>(&self, decide: impl FnOnce(&mut Leadership, &Metadata, Time) -> T) -> T {
         self.begin_if_new();
         let state = self.state();
@@ -476,7 +472,7 @@ impl Leader {
         decide(&mut leadership, &state, self.now())
     }
 
-    /// A change that concerned caches is over.
+    /// Lets mounts cache again the entries that a finished change affected.
     pub fn end_cache_mark(&self, term: u64, number: u64) {
         self.leadership.lock().expect("never poisoned").caches.end_change(term, number);
     }
@@ -488,14 +484,14 @@ impl Leader {
         Duration::from_nanos(leadership.leases.led_for(self.now()).0)
     }
 
-    /// How long ago a store with this lease was last heard of.
+    /// Time since the last heartbeat of the store with this lease.
     fn silent_for(&self, store: StoreId, session: SessionId) -> Duration {
         self.begin_if_new();
         let leadership = self.leadership.lock().expect("never poisoned");
         Duration::from_nanos(leadership.leases.silent_for(self.now(), store, session).0)
     }
 
-    /// The stores that have a lease, and were heard of just now.
+    /// The stores that have a lease and a recent heartbeat.
     pub fn live_stores(&self, state: &Metadata) -> BTreeSet<StoreId> {
         let leased = state.all_stores().filter_map(|(id, store)| Some((id, store.session()?)));
         let heard = leased.filter(|(id, session)| self.silent_for(*id, *session) <= HEARD_WITHIN);
@@ -539,7 +535,7 @@ impl Leader {
         let _ = self.propose(Command::Suspect { store, suspected }, None).await;
     }
 
-    /// Records when a client with lock delegations was heard of.
+    /// Records the time of the last contact with a client that holds lock delegations.
     pub fn on_holder_heard(&self, holder: ClientId, at: Instant) {
         self.begin_if_new();
         let at = self.time_of(at);

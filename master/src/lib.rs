@@ -64,7 +64,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
             config.dir.display()
         );
     }
-    // This must answer while the state is read, which can take long.
+    // Start HTTP first: it must respond while the state is loaded, which can take long.
     let monitored = Arc::new(OnceLock::new());
     if let Some(addr) = &config.http {
         let addr = common_net::http::parse_address(addr).map_err(anyhow::Error::msg)?;
@@ -93,7 +93,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     let listener = listener.map_err(|error| no_listener(&config.listen, &error))?;
     let directory = Arc::new(directory::DirectoryNumber::open(&config.dir)?);
     let room = DiskSpace::open(&config.dir.join("snapshot")).context("take room for an image")?;
-    // Both take seconds with millions of files, and are independent of each other.
+    // Load the snapshot and the log in parallel: each takes seconds with millions of files.
     let opening = room.clone();
     let state_machine = std::thread::spawn(move || StateMachine::open(opening));
     let log = LogStore::open(&config.dir.join("log"), config.id, room.clone()).context("open the Raft log");
@@ -144,11 +144,11 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     let closing = Arc::new(certificates::enable::Closing::new(config.dir.clone()));
     let delegations = Arc::new(DelegationRecaller::new(leader.clone()));
     let rpc = Arc::new(rpc::Rpc::new(master.clone(), closing.clone(), last_entry, delegations.clone()));
-    // Nothing else sets it.
+    // This is the only `set`, so it cannot fail.
     let _ = monitored.set(master.clone());
     let handler = Arc::new(rpc::RequestHandler(rpc));
     tokio::spawn(common_net::serve_as(listener, cluster, credentials, handler));
-    // A master that was open gets its certificate from `certificates/enable.rs`.
+    // A master that has run without a certificate gets its certificate from `certificates/enable.rs`.
     if let Some(entry) = founding.filter(|_| !master.credentials.accept_plain()) {
         tokio::spawn(certificates::founding::run(master.clone(), entry));
     }
@@ -183,8 +183,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether other masters in a new master's configuration belong to a group already. Then this one waits until
-/// it hears from them.
+/// Whether other masters in a new master's configuration belong to a group already. If so, this master waits to be added.
 async fn is_founded(config: &Config, peers: &Peers) -> bool {
     let others = config.initial.iter().filter(|member| member.id != config.id);
     let asked = others.map(|member| peers.identify(&member.addr, FOUNDED_LIMIT));

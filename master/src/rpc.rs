@@ -1,5 +1,5 @@
 //! Answers requests to a master: decodes them, proposes a change or reads the state, and encodes the reply.
-//! It owns `Rpc`, with what only requests need. No other folder uses it.
+//! `Rpc` holds the state that only request handlers need.
 
 mod access;
 mod admin;
@@ -42,13 +42,13 @@ use std::time::Instant;
 /// Answers all requests to a master.
 pub struct Rpc {
     master: Arc<Master>,
-    /// That of `master`, which almost every request needs.
+    /// Shortcut for `master.leader`, which almost every request needs.
     leader: Arc<Leader>,
     /// Requests of clients that took long.
     slow: SlowRequests,
     /// Whether the masters accept new certificates.
     acceptance: Acceptance,
-    /// How this master gets its certificate if the cluster was open.
+    /// State for enabling certificates in a running cluster.
     closing: Arc<Closing>,
     /// The ids under which clients change metadata.
     client_ids: ClientIds,
@@ -58,16 +58,15 @@ pub struct Rpc {
     last_entry: LastEntry,
     /// Delegations of directories that other clients need.
     delegations: Arc<DelegationRecaller>,
-    /// The callers whose refusals were events a moment ago.
+    /// Rate limit for the audit events about refused callers.
     refusals: events::RecentRefusals,
     /// Planned stops of servers.
     announcer: stops::Announcer,
-    /// The next number for `Attr::shift_if_overwritten`. It begins anywhere, so that masters do not repeat each other.
+    /// The next number for `Attr::shift_if_overwritten`. Starts at a random value, so that different masters use different numbers.
     shifts: AtomicU32,
 }
 
 impl Rpc {
-    /// For this master.
     pub fn new(
         master: Arc<Master>,
         closing: Arc<Closing>,
@@ -112,7 +111,7 @@ impl Handler for RequestHandler {
 
     fn connected_as(&self, peer: &Peer) -> Connection {
         let listed = self.0.master.callers.add(peer);
-        // A forged certificate must not hide the member's own.
+        // A connection with a forged certificate must not overwrite the record of the member's last use.
         if !self.0.leader.state().is_removed(&peer.identity) {
             self.0.master.last_uses.add(&listed.connected);
         }

@@ -1,5 +1,5 @@
-//! Owns `Master`: what the requests, the background tasks and the HTTP server of a master share. It answers
-//! what they all ask, and starts no task.
+//! `Master`: the state and queries shared by request handlers, background tasks and the HTTP server. Starts
+//! no task.
 
 pub(crate) mod callers;
 pub(crate) mod contacts;
@@ -33,30 +33,28 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-/// Space in a full Raft log that is neither for clients nor for events, in bytes.
+/// Bytes of an almost full Raft log that are reserved for the cluster itself. Neither clients nor events may
+/// use them.
 pub const LOG_KEPT_BYTES: u64 = 2 * 1024 * 1024;
 
 /// A running master.
 pub struct Master {
-    /// What this master does as leader.
+    /// Proposals, linearizable reads and the leader's volatile state.
     pub leader: Arc<Leader>,
-    /// The id of this master.
     pub id: u64,
-    /// Its data directory.
+    /// The data directory.
     pub dir: PathBuf,
-    /// The random number of that.
+    /// The UUID of the data directory.
     pub directory: Arc<DirectoryNumber>,
-    /// The address in its configuration.
+    /// The configured listen address.
     pub listen: String,
-    /// The other masters.
     pub peers: Arc<Peers>,
     /// Held while the group of masters is changed.
     pub changes: tokio::sync::Mutex<()>,
-    /// When it started, and when other masters called.
+    /// When this master started, and when other masters called.
     pub contacts: Contacts,
-    /// The space on its disk.
     pub disk_space: Arc<DiskSpace>,
-    /// Its Raft snapshots.
+    /// The Raft snapshots.
     pub images: Arc<Images>,
     /// The latest state machine version that this master may use.
     pub rules: u16,
@@ -64,7 +62,6 @@ pub struct Master {
     pub time_scale: u64,
     /// Disk usage of stores that is not in the log yet.
     pub usage: StoreUsage,
-    /// The cluster.
     pub cluster: ClusterId,
     /// The certificate of this master. Without one, the cluster is open.
     pub credentials: Credentials,
@@ -72,7 +69,6 @@ pub struct Master {
     pub callers: Arc<Callers>,
     /// The last connection of each member.
     pub last_uses: LastUses,
-    /// The Raft log.
     pub log: LogStore,
     /// The load of the stores within the last hour.
     pub histories: Histories,
@@ -90,7 +86,7 @@ impl Master {
         members(&self.leader.raft).into_values().map(|node| node.addr).collect()
     }
 
-    /// How this master introduces itself when it calls as this kind of program.
+    /// The handshake for outgoing connections in the role `caller`.
     pub fn introduction(&self, caller: Caller) -> Introduction {
         let credentials = self.credentials.clone();
         Introduction { caller, cluster: self.cluster, credentials, snapshot: Arc::default() }
@@ -152,13 +148,13 @@ impl Master {
 
     /// The members that have or use an old certificate while a rotation to `latest` is in progress.
     pub fn outdated_members(&self, state: &Metadata, latest: Option<PublicKey>) -> Vec<MemberItem> {
-        // After a rotation, the others have lost their access already.
+        // Outside a rotation the list is empty: members with old certificates have already lost their access.
         let members = latest.into_iter().flat_map(|_| state.access().members_after(None, 0));
         members.map(|item| self.last_uses.describe(item, latest)).filter(|item| item.is_outdated).collect()
     }
 
     /// The state, and the stores that are live. A new leader first listens for as long as a live store may be
-    /// silent, because it does not know which stores the last leader has heard of.
+    /// silent, because it does not know which heartbeats the previous leader received.
     pub async fn live_stores(&self) -> Result<(Metadata, BTreeSet<StoreId>), NotServing> {
         let mut wait = Some(Duration::ZERO);
         while let Some(rest) = wait {
@@ -197,12 +193,11 @@ pub type DiskUsage = BTreeMap<StoreId, (u64, u64)>;
 pub struct StoreUsage(Mutex<DiskUsage>);
 
 impl StoreUsage {
-    /// A store has reported this.
     pub fn record(&self, store: StoreId, capacity: u64, used: u64) {
         self.0.lock().expect("never poisoned").insert(store, (capacity, used));
     }
 
-    /// What was reported since the last call.
+    /// Removes and returns the reports since the last call.
     pub fn take(&self) -> DiskUsage {
         std::mem::take(&mut self.0.lock().expect("never poisoned"))
     }

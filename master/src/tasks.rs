@@ -26,17 +26,17 @@ use std::time::{Duration, Instant};
 const TICK: Duration = Duration::from_millis(50);
 /// How often disk usage is written to the log, unless a store has become full.
 const USAGE_EVERY: Duration = Duration::from_secs(2);
-/// The same while some disks are almost full, since writers may wait for space.
+/// Replaces `USAGE_EVERY` while some disks are almost full, since writers may be waiting for space.
 const USAGE_EVERY_CROWDED: Duration = Duration::from_millis(500);
-/// How often expired things are deleted.
+/// How often expired trash, uploads, orphans and clients are deleted.
 const EXPIRE_EVERY: Duration = Duration::from_millis(500);
-/// Most inodes that one entry deletes.
+/// Maximum number of inodes that one log entry deletes.
 const EXPIRE_BUDGET: u32 = 512;
 /// A client that was refused for lack of space asks for it several times within this time.
 const SPACE_NEEDED_FOR: Duration = Duration::from_secs(1);
 /// A file that has no name yet, and that nobody writes to, is deleted after this time.
 const UPLOAD_MS: u64 = 3600 * 1000;
-/// Most clients that are removed at a time because their time is over.
+/// Maximum number of expired client certificates that are removed in one round.
 const EXPIRED_CLIENTS_MAX: usize = 64;
 
 /// Runs forever, and acts while this master is the leader.
@@ -55,7 +55,7 @@ pub async fn run(master: Arc<Master>) {
             reported.clear();
             if expired.elapsed() > EXPIRE_EVERY {
                 expired = Instant::now();
-                // If this master becomes the leader, it knows since when stores are down.
+                // Followers observe too, so that a new leader knows how long stores have been down.
                 leader.observations.update(leader);
             }
             continue;
@@ -77,7 +77,7 @@ pub async fn run(master: Arc<Master>) {
             crowded = leader.state().stores().excess_bytes() > 0;
         }
         let is_due = expired.elapsed() > EXPIRE_EVERY;
-        // Programs may be waiting for the locks.
+        // Once a holder is being ended, continue at every tick: programs may be waiting for its locks.
         if is_due || are_holders_ending {
             are_holders_ending = end_holders(leader, term).await;
         }
@@ -92,8 +92,7 @@ pub async fn run(master: Arc<Master>) {
     }
 }
 
-/// Ends expired leases. Those in `logged` were logged already: without a majority of the masters, no lease
-/// can be ended.
+/// Ends expired leases. `logged` prevents repeated warnings while there is no quorum to end them.
 async fn end_lapsed(leader: &Leader, term: u64, logged: &mut BTreeSet<(StoreId, SessionId)>) {
     let lapsed = leader.decide(|leadership, state, now| leadership.leases.expired(now, state));
     logged.retain(|session| lapsed.contains(session));
@@ -106,7 +105,7 @@ async fn end_lapsed(leader: &Leader, term: u64, logged: &mut BTreeSet<(StoreId, 
     }
 }
 
-/// Removes clients whose time is over. Then the stores hear of it, too.
+/// Removes clients whose certificates have expired, which also takes them off the stores' access lists.
 async fn end_certificates(master: &Arc<Master>, term: u64) {
     let leader = &master.leader;
     let now = leader.stamp_ns();
@@ -125,7 +124,8 @@ async fn end_certificates(master: &Arc<Master>, term: u64) {
 /// Adds secrets for capabilities as long as they are needed.
 async fn add_secrets(leader: &Leader, term: u64) {
     loop {
-        // This locks the state, too: a second lock of this thread could wait for ever behind one that writes.
+        // `stamp_ns` locks the state, so call it first: a nested read lock could deadlock behind a waiting
+        // writer.
         let now = leader.stamp_ns();
         if !leader.state().access().needs_secret(now) {
             return;
@@ -182,13 +182,14 @@ fn fills_up(known: (u64, u64), said: (u64, u64)) -> bool {
     takes_chunks(known) && !takes_chunks(said)
 }
 
-/// The log time by which things expire. It locks the state.
+/// The log time against which expiry is measured. Locks the state.
 fn expiry_ns(leader: &Leader) -> u64 {
     let now_ns = leader.stamp_ns();
     leader.decide(|leadership, _, _| leadership.expiry.time_ns(now_ns))
 }
 
-/// Mounts have had the time to keep the open files that were deleted before this log time. It locks the state.
+/// For files deleted before this log time, mounts have had time to report them as still open. Locks the
+/// state.
 fn claimed_ns(leader: &Leader) -> u64 {
     claimed_before(expiry_ns(leader), leader.led_for().as_millis() as u64)
 }

@@ -1,4 +1,4 @@
-//! Reads the body of a request, and checks it against all that the request says about it. This folder imports
+//! Reads the body of a request, and checks it against the declared length, checksums and signatures. This folder imports
 //! `auth` and `http`, and stores nothing.
 
 pub(crate) mod blocks;
@@ -21,7 +21,7 @@ use hyper::body::{Body, Incoming};
 /// A body as HTTP delivers it. A client that waits for `100 Continue` gets that at the first read.
 pub struct RawBody {
     incoming: Incoming,
-    /// Bytes so far.
+    /// Bytes received so far.
     pub received: u64,
     has_ended: bool,
 }
@@ -47,7 +47,7 @@ impl RawBody {
         Ok(None)
     }
 
-    /// Its bytes as they arrive.
+    /// The body's bytes as they arrive.
     pub fn stream(&mut self) -> BoxStream<'_, Result<Bytes>> {
         stream::try_unfold(self, |body| async move { Ok(body.next().await?.map(|data| (data, body))) })
             .boxed()
@@ -77,9 +77,9 @@ impl RawBody {
 pub struct BodyReader<'a> {
     raw: &'a mut RawBody,
     decoder: Option<Decoder>,
-    /// What has been received, but not decoded.
+    /// Bytes received but not yet decoded.
     input: Bytes,
-    /// What has been decoded, but not returned.
+    /// Bytes decoded but not yet returned.
     data: Bytes,
     /// Bytes that have not been returned.
     left: u64,
@@ -89,8 +89,8 @@ pub struct BodyReader<'a> {
 }
 
 impl<'a> BodyReader<'a> {
-    /// `length` is that of `RawBody::length`. `wanted` is the checksum of the upload that the body is a part
-    /// of.
+    /// `length` comes from `RawBody::length`. `wanted` is the checksum algorithm of the multipart upload, if
+    /// the body is a part.
     pub fn new(
         raw: &'a mut RawBody,
         (payload, length): (&Payload, u64),

@@ -45,7 +45,7 @@ pub async fn answer(connection: Arc<Connection>, request: Request<Incoming>) -> 
         Ok(answer) => answer,
         Err(mut error) => {
             if error.kind == Kind::QuotaExceeded {
-                // The masters name the directory from the bucket on.
+                // The masters' message has a path relative to the bucket, so add the bucket.
                 error.message += &format!(" (in the bucket {:?})", record.target.bucket);
             }
             record.on_error(&error);
@@ -157,7 +157,7 @@ impl Exchange<'_> {
         Ok(with_encryption(shared, ops::post::object(call, (fields, form), policy.lengths, sent).await?))
     }
 
-    /// Gives the request a place among those that run. Only a signature that has been checked may name the caller.
+    /// Applies admission control. `caller` may name an S3 key only after the signature is verified.
     fn admit(&mut self, caller: Caller) -> Result<Memory> {
         let (permit, memory) = self.connection.shared.limits.admit(caller)?;
         self.record.permit = Some((permit, self.connection.activity.busy()));
@@ -165,7 +165,7 @@ impl Exchange<'_> {
     }
 }
 
-/// The operation of an unsigned request, if a stranger may ask for it.
+/// The operation of an unsigned request, if anonymous callers may use it.
 fn public_operation(head: &Head, target: &Target) -> Result<Op> {
     let op = Op::of(head, target).ok().filter(|op| matches!(op, Op::GetObject | Op::HeadObject));
     let op = op.filter(|_| !public::is_in_snapshot(target)).ok_or_else(public::not_public)?;
@@ -185,7 +185,7 @@ fn check_writer(s3_key: &S3Key) -> Result<()> {
 
 fn check_target(op: Op, head: &Head, target: &Target) -> Result<()> {
     target.check().map_err(|error| match op {
-        // These answers have no body that could say more.
+        // A response to HEAD has no body that could explain the error, so report 404.
         Op::HeadObject => Error { kind: Kind::NoSuchKey, ..error },
         Op::HeadBucket => Error { kind: Kind::NoSuchBucket, ..error },
         _ => error,

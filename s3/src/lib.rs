@@ -28,10 +28,10 @@ use tokio::task::JoinSet;
 /// Time limit of the gateway's client (`client::Config::deadline`). S3 clients wait for 30 s or longer.
 pub const MASTERS_LIMIT: Duration = Duration::from_secs(20);
 
-/// How to serve.
+/// The configuration of a gateway.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
-    /// The directory whose directories are the buckets. If it is empty, that of the client.
+    /// The directory whose subdirectories are the buckets. Empty means the client's own directory.
     pub root: Vec<u8>,
     /// Files with the certificate chain and its key, in PEM. Without them, the gateway speaks plain HTTP.
     pub tls: Option<(PathBuf, PathBuf)>,
@@ -50,7 +50,7 @@ pub struct Options {
 /// Why a gateway cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The cluster refuses it, or does not answer.
+    /// The cluster refuses the gateway, or does not answer.
     #[error(transparent)]
     Cluster(#[from] client::Error),
     /// The directory of the buckets is missing.
@@ -71,16 +71,16 @@ pub enum StartError {
 #[derive(Clone)]
 pub struct Gateway {
     shared: Arc<Shared>,
-    /// They end with the last clone.
+    /// The background tasks, which are aborted when the last clone is dropped.
     _tasks: Arc<JoinSet<()>>,
 }
 
-/// What all requests of a gateway use.
+/// State shared by all requests of a gateway.
 struct Shared {
     client: Client,
     /// The directory of the buckets, without `/` at its end.
     root: Vec<u8>,
-    /// In lower case.
+    /// `Options::domain` in lower case.
     domain: Option<String>,
     trash: bool,
     encrypted_disks: bool,
@@ -162,12 +162,12 @@ impl Gateway {
         Box::pin(server::serve(&self.shared, listener, stop))
     }
 
-    /// Why it cannot answer requests now, if so.
+    /// Why the gateway cannot answer requests now, if so.
     pub fn why_not_ready(&self) -> Option<String> {
         self.shared.keys.why_not_ready()
     }
 
-    /// Its metrics and those of its client, in the text format of Prometheus.
+    /// The gateway's metrics and those of its client, in the text format of Prometheus.
     pub fn metrics(&self) -> String {
         let mut page = Page::default();
         page.add(&S3_READY, &[], u8::from(self.why_not_ready().is_none()));

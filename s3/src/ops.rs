@@ -34,9 +34,9 @@ use std::sync::Arc;
 
 /// Maximum size of the XML of a request. It is enough for 10,000 parts, or 1,000 keys full of entities.
 const DOCUMENT_BYTES_MAX: u64 = 8 << 20;
-/// The same for tags and settings.
+/// Maximum size of an XML body with tags or a setting.
 const SHORT_DOCUMENT_BYTES_MAX: u64 = 64 << 10;
-/// How often a request begins again because others change its object.
+/// Maximum number of attempts when concurrent writers keep changing the object.
 const TRIES_MAX: usize = 8;
 
 /// A request whose signature is right, or that reads a public object.
@@ -110,7 +110,7 @@ impl Call {
         self.shared.bucket(&self.target.bucket)
     }
 
-    /// Checks that the S3 key may write `key`, and returns the object that has it.
+    /// Checks that the S3 key may write `key`, and returns its current object, if any.
     async fn present(&self, key: &str) -> Result<Option<Object>> {
         match self.bucket.stat_to_write(key.as_bytes()).await {
             Err(error) if is_missing(&error) => Ok(None),

@@ -41,7 +41,8 @@ pub async fn serve(shared: &Arc<Shared>, listener: TcpListener, stop: impl Futur
                     let (shared, activity) = (shared.clone(), Activity::begin());
                     let connection =
                         Connection { shared, peer, activity: activity.clone(), has_unread_body: false.into() };
-                    // `places` keeps tasks that have ended. Unlike the rest of a task, a box is freed then.
+                    // `places` keeps finished tasks allocated. Boxing the future frees its memory as soon as
+                    // the task ends.
                     let task = Box::pin(run(connection, stream, stopping.subscribe()));
                     places.add(connections.spawn(task), activity);
                 }
@@ -61,7 +62,7 @@ pub async fn serve(shared: &Arc<Shared>, listener: TcpListener, stop: impl Futur
 
 /// The sender of `stopping` is dropped at a stop.
 async fn run(connection: Connection, stream: TcpStream, mut stopping: watch::Receiver<()>) {
-    // It only fails if the connection has ended, which the first read notices.
+    // `set_nodelay` fails only if the connection has ended, which the first read notices.
     let _ = stream.set_nodelay(true);
     let socket = Socket::new(stream, IDLE_MAX);
     let Some(certificate) = &connection.shared.certificate else {

@@ -1,4 +1,4 @@
-//! Ends uploads that their clients have forgotten. All gateways do that, and it does no harm if two meet.
+//! Aborts abandoned multipart uploads. Every gateway does this; concurrent sweeps are harmless.
 
 use crate::Shared;
 use crate::http::request::is_bucket_name;

@@ -4,7 +4,7 @@
 //!
 //! The log then contains the authority's private key, and whoever reads that on the network can make certificates.
 //! So each master first promises to call no other one without TLS any more (`Plain::Accepted`), and only then the
-//! authority is logged. Whatever stops this in between, it begins again, and goes on with what is there.
+//! authority is logged. If the procedure is interrupted, it restarts and reuses the certificates already issued.
 
 use crate::certificates::{founding, rotation};
 use crate::config::{CREDENTIAL, FOUNDING};
@@ -24,23 +24,23 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-/// How often a master looks for the file.
+/// How often a master checks for the file `founding`.
 const LOOK: Duration = Duration::from_secs(1);
 /// How long another master has to accept a connection and to answer.
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
-/// How long another master has to get its certificate. It gives up earlier.
+/// Timeout for another master to obtain its certificate. That master's own timeout is shorter.
 const CERTIFY_LIMIT: Duration = Duration::from_secs(40);
-/// How long this master waits until it leads, and until another one follows it by TLS.
+/// Timeout for this master to become the leader, and for a follower to reconnect with TLS.
 const FOLLOW_LIMIT: Duration = Duration::from_secs(5);
-/// How often to check that.
+/// Polling interval while waiting for a change of leader or for a follower.
 const LOOK_AGAIN: Duration = Duration::from_millis(10);
-/// A master still accepts callers without TLS this long after its state has ended that. One that has just started
-/// has an old state, which may say so although it is not true any more. The leader refuses their requests.
+/// A master accepts connections without TLS for this long after its state has left permissive mode: just
+/// after a start, the state may be stale. The leader refuses the requests on such connections anyway.
 const REFUSE_AFTER: Duration = Duration::from_secs(60);
-/// The certificate of a master until it is in use.
+/// File that holds a master's new certificate until the master uses it.
 const JOINING: &str = "joining.toml";
 
-/// What a master knows of this only while it runs.
+/// In-memory state of a master while certificates are being enabled.
 pub struct Closing {
     /// The directory of this master.
     dir: PathBuf,
@@ -51,23 +51,22 @@ pub struct Closing {
     writing: tokio::sync::Mutex<()>,
 }
 
-/// An authority that is not in the log yet. This master signs with it for the other ones.
+/// An authority that is not in the log yet, with which this master signs the other masters' certificates.
 struct Signing {
     authority: Authority,
-    /// The masters that it asks to request a certificate at the moment. It signs for no others: anybody can name any
-    /// master.
+    /// The masters currently invited to request a certificate. No others get one, because any caller can
+    /// claim any master's id.
     asked: BTreeSet<u64>,
-    /// The key of each master. The first one counts, also after a restart: the file `founding` contains them.
+    /// The first key that each master presented. The file `founding` preserves these across restarts.
     keys: BTreeMap<u64, PublicKey>,
 }
 
 impl Closing {
-    /// For the master with this directory.
     pub fn new(dir: PathBuf) -> Closing {
         Closing { dir, signs: Mutex::default(), turn: Default::default(), writing: Default::default() }
     }
 
-    /// The credential file of this master.
+    /// Reads the credential file `name` from this master's directory.
     fn file(&self, name: &str) -> Option<CredentialFile> {
         CredentialFile::parse(&std::fs::read_to_string(self.dir.join(name)).ok()?).ok()
     }
@@ -98,7 +97,7 @@ impl Closing {
         Ok(())
     }
 
-    /// Lets a master request a certificate, or ends that.
+    /// Grants or withdraws a master's permission to request a certificate.
     fn set_asked(&self, id: u64, is_asked: bool) {
         if let Some(signing) = &mut *self.signs.lock().expect("never poisoned") {
             match is_asked {
@@ -108,7 +107,7 @@ impl Closing {
         }
     }
 
-    /// Signs for nobody any more, also if the requests to some masters were given up.
+    /// Withdraws all invitations, including those whose requests were cancelled.
     fn end(&self) {
         if let Some(signing) = &mut *self.signs.lock().expect("never poisoned") {
             signing.asked.clear();
@@ -119,13 +118,13 @@ impl Closing {
         self.signs.lock().expect("never poisoned").as_ref()?.keys.get(&id).copied()
     }
 
-    /// Checks that a master has the certificate that was made for it first.
+    /// Checks that a master presents the key that was first certified for its id.
     fn check(&self, id: u64, key: PublicKey) -> anyhow::Result<()> {
         ensure!(self.key_of(id).is_none_or(|known| known == key), "{}", taken(id));
         Ok(())
     }
 
-    /// Notes the key of a master before it gets a certificate. `false` if another key was first.
+    /// Persists the key of a master before it gets a certificate. `false` if another key was first.
     async fn note(&self, id: u64, key: PublicKey) -> anyhow::Result<bool> {
         let _writing = self.writing.lock().await;
         if let Some(known) = self.key_of(id) {
@@ -146,7 +145,7 @@ impl Closing {
         Ok(true)
     }
 
-    /// Signs for another master that this one has asked to request a certificate.
+    /// Signs a certificate for a master that was invited to request one.
     async fn sign(&self, cluster: ClusterId, applicant: &Applicant) -> Option<MasterReply> {
         let Role::Master { id: Some(id) } = applicant.role else { return None };
         let is_asked = |signing: &Signing| signing.asked.contains(&id);
@@ -184,7 +183,7 @@ fn is_signed_by(file: &CredentialFile, authority: &PublicKey) -> bool {
     file.certificate.is_some() && file.authority == [authority.to_string()]
 }
 
-/// Runs until the process ends.
+/// Background task that enables certificates once the file `founding` appears.
 pub async fn run(master: Arc<Master>, closing: Arc<Closing>) {
     let (mut last, mut refused_since) = (String::new(), None);
     let mut is_followed = master.credentials.get().is_some();
@@ -223,7 +222,7 @@ async fn step(master: &Master, closing: &Closing, refused_since: &mut Option<Ins
     }
 }
 
-/// Accepts callers without TLS as long as the state says so.
+/// Accepts callers without TLS as long as the replicated state is permissive.
 async fn follow_state(master: &Master, refused_since: &mut Option<Instant>) -> anyhow::Result<()> {
     let (is_founded, is_permissive) = {
         let state = master.leader.state();
@@ -253,10 +252,10 @@ async fn set_plain(master: &Master, plain: Plain) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Uses a new certificate from now on, and calls without TLS whoever has none.
+/// Starts using a new certificate. Peers that have none are still called without TLS.
 async fn adopt(master: &Master, file: &CredentialFile) -> anyhow::Result<()> {
     let credential = Credential::of(file).map_err(anyhow::Error::msg)?.context("there is no certificate")?;
-    // First, since a master that has a certificate and not this file calls nobody without TLS.
+    // Write the file `plain` first: without it, a master that has a certificate makes only TLS connections.
     set_plain(master, Plain::Used).await?;
     let (dir, file) = (master.dir.clone(), file.clone());
     tokio::task::spawn_blocking(move || credential::save(&dir, &file)).await??;
@@ -334,7 +333,7 @@ async fn take_lead(master: &Master) -> anyhow::Result<u64> {
     }
 }
 
-/// Asks another master for a change.
+/// Sends a request to another master, and fails unless the reply is `Done`.
 pub(crate) async fn ask(conn: &Conn, request: &MasterRequest, limit: Duration) -> anyhow::Result<()> {
     match conn.call::<_, MasterReply>(request, 0, vec![], limit).await?.0 {
         MasterReply::Done => Ok(()),
@@ -344,7 +343,7 @@ pub(crate) async fn ask(conn: &Conn, request: &MasterRequest, limit: Duration) -
     }
 }
 
-/// Signs for this master itself, unless it has done so before.
+/// Issues this master's own certificate, unless it already has one.
 async fn certify_itself(master: &Master, closing: &Closing, public: &PublicKey) -> anyhow::Result<()> {
     if closing.has_certificate_of(public) {
         return Ok(());
@@ -363,7 +362,7 @@ async fn certify_itself(master: &Master, closing: &Closing, public: &PublicKey) 
     adopt(master, &file).await
 }
 
-/// Lets another master get its certificate, unless it has one.
+/// Asks another master to obtain its certificate, unless it has one.
 async fn certify(master: &Master, closing: &Closing, id: u64, authority: PublicKey) -> anyhow::Result<()> {
     let done = async {
         let (conn, _) = master.peers.dial(id, ANSWER_LIMIT).await?;
@@ -378,7 +377,7 @@ async fn certify(master: &Master, closing: &Closing, id: u64, authority: PublicK
     done.await.with_context(|| format!("master {id} gets no certificate"))
 }
 
-/// Lets another master promise that it calls nobody without TLS any more. Returns its key.
+/// Asks another master to make only TLS connections from now on. Returns that master's key.
 async fn end_plain(
     master: &Master,
     closing: &Closing,
@@ -408,7 +407,8 @@ fn close_request(authority: PublicKey) -> MasterRequest {
     MasterRequest::Access(AccessRequest::Close { authority })
 }
 
-/// Answers what masters ask each other before the state has an authority. `None` for all other requests.
+/// Handles the requests between masters that precede the authority's log entry. `None` for all other
+/// requests.
 pub async fn answer(
     master: &Master,
     closing: &Closing,
@@ -428,16 +428,17 @@ pub async fn answer(
     }
 }
 
-/// Does what the leader asks: without TLS, to get a certificate from it; by TLS, to call nobody without TLS any
-/// more. Anybody can send the first request, so this master asks the leader that it follows.
+/// Handles the leader's `Close` request. Sent without TLS, it makes this master fetch a certificate; with
+/// TLS, stop making plain connections. Anybody can send the former, so the certificate is fetched from the
+/// known leader.
 async fn obey(
     master: &Master,
     closing: &Closing,
     caller: &PeerIdentity,
     authority: &PublicKey,
 ) -> anyhow::Result<()> {
-    // The leader may have been restarted while this master requests a certificate from it. It signs only while its own
-    // request waits here.
+    // Wait for an earlier attempt, as the leader may have restarted during it. The leader signs only while
+    // its `Close` request is pending here.
     let _turn = closing.turn.lock().await;
     let is_founded = master.leader.state().access().is_founded();
     ensure!(!is_founded, "the cluster has an authority");
@@ -469,7 +470,7 @@ async fn obey(
     {
         closing.remove(JOINING)?;
     }
-    // The leader asks for no secret: it signs only for the members of its group.
+    // The leader requires no token secret: it signs only for the members of its group.
     let token = Token::new(addr, master.cluster, *authority);
     let path = closing.dir.join(JOINING);
     tokio::select! {
@@ -482,7 +483,7 @@ async fn obey(
     closing.remove(JOINING)
 }
 
-/// Returns when this master follows another leader than this one.
+/// Waits until a master other than `leader` leads.
 async fn another_leads(master: &Master, leader: u64) {
     while master.leader.current_leader().is_none_or(|now| now == leader) {
         tokio::time::sleep(LOOK_AGAIN).await;

@@ -1,4 +1,4 @@
-//! The beginning of a closed cluster. The command that creates it makes the authority and signs for the first members
+//! Creation of a cluster with certificates. The command that creates it makes the authority and signs for the first members
 //! before any master runs. The file `founding` in the masters' directories holds the log entry with which the
 //! first leader begins, and is deleted when the masters' state contains it.
 
@@ -21,7 +21,7 @@ const LOOK: Duration = Duration::from_millis(20);
 /// Pause between attempts to delete the file.
 const DELETE_AGAIN: Duration = Duration::from_secs(5);
 
-/// A closed cluster that is being created.
+/// A cluster with certificates that is being created.
 pub struct Founding {
     cluster: ClusterId,
     masters: Vec<String>,
@@ -30,7 +30,7 @@ pub struct Founding {
 }
 
 impl Founding {
-    /// With these addresses of masters. Makes the authority.
+    /// Generates a new authority. `masters` are the masters' addresses.
     pub fn new(cluster: ClusterId, masters: Vec<String>) -> Founding {
         Founding { cluster, masters, authority: Authority::new(), members: vec![] }
     }
@@ -43,7 +43,8 @@ impl Founding {
         file
     }
 
-    /// Writes the file into the directory of a master. Every first master gets one, since any may lead first.
+    /// Writes the file `founding` into a master's directory. Every initial master needs it, since any may
+    /// lead first.
     pub fn write(&self, dir: &Path) -> anyhow::Result<()> {
         let authority = AuthorityKey { public: self.authority.public(), private: self.authority.secret() };
         let entry = AccessCommand::Found { authority, members: self.members.clone() };
@@ -79,7 +80,7 @@ pub(crate) async fn run(master: Arc<Master>, entry: AccessCommand) {
             break;
         }
         if let Some(term) = master.leader.leading_term() {
-            // All masters of a closed cluster know these rules: earlier builds have no TLS.
+            // All masters of a cluster with certificates support this version: earlier builds have no TLS.
             let rules_known = has_certificates
                 || master
                     .leader
@@ -95,7 +96,7 @@ pub(crate) async fn run(master: Arc<Master>, entry: AccessCommand) {
         }
         tokio::time::sleep(LOOK).await;
     }
-    // It contains the authority's private key, which is in the masters' log now.
+    // The file contains the authority's private key, which is in the masters' log now.
     while let Err(error) = std::fs::remove_file(master.dir.join(FOUNDING)) {
         if error.kind() == ErrorKind::NotFound {
             break;

@@ -23,25 +23,25 @@ pub use acceptance::Acceptance;
 
 /// How often the state is compared with the credential file.
 const LOOK: Duration = Duration::from_secs(1);
-/// How often to look whether a rotation has begun or ended: new members wait until the masters have followed.
+/// How often to check whether a rotation has begun or ended. Short, because new members wait for the masters.
 const LOOK_FOR_CHANGE: Duration = Duration::from_millis(100);
-/// A master that has heard of no other one for this time may have missed the end of a rotation. The others then accept
+/// A master that has had no contact with other masters for this time may have missed the end of a rotation. The others then accept
 /// only a certificate of the latest authority.
 const ALONE_AFTER: Duration = Duration::from_secs(10);
 /// How long the leader has to accept a connection, and to answer.
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
-/// The new key of this master until it has a certificate for it.
+/// File that holds this master's new key until the key is certified.
 const NEW_KEY: &str = "new-key.toml";
-/// Most members that one log entry names.
+/// Maximum number of members in one `Renewed` log entry.
 const RECORDED_MAX: usize = 1024;
 
-/// Runs until the process ends, or at once returns in an open cluster.
+/// Background task that keeps this master's credential up to date. Returns at once if there is no credential.
 pub async fn follow(master: Arc<Master>) {
     let Some(mut seen) = master.credentials.get().map(|own| own.authorities().to_vec()) else { return };
     let (mut last, mut ended) = (String::new(), Ended::default());
     loop {
         pause(&master, &mut seen).await;
-        // First what needs no other master. Each step is tried: a rotation must also end for a master that
+        // Local steps come first. All steps run even if one fails: a rotation must also end for a master that
         // could not replace its key.
         let renewed = renew(&master, &mut ended).await;
         let replaced = replace_key(&master).await;
@@ -89,7 +89,7 @@ async fn name_masters(master: &Master) -> anyhow::Result<()> {
 }
 
 /// As the leader, writes to the log which members have shown a certificate of the latest authority. The next leader
-/// would not know it otherwise, and the rotation could not be finished before all of them have called that one.
+/// would not know it otherwise, and the rotation could not be finished before all of them have contacted the new leader.
 async fn record_renewed(master: &Master) {
     // Also after the end of a rotation: a member may have got its certificate shortly before, and not have shown it yet.
     let (Some(term), Some(authority)) = (master.leader.leading_term(), master.latest_authority()) else {
@@ -113,15 +113,16 @@ async fn record_renewed(master: &Master) {
     }
 }
 
-/// Gives the masters a new key for this master, once in each rotation: whoever has read its disk has the present one.
+/// Registers a new key for this master, once per rotation: anybody who has read its disk knows the current
+/// key.
 async fn replace_key(master: &Master) -> anyhow::Result<()> {
     let Some(own) = master.credentials.get() else { return Ok(()) };
     let needs_one = {
         let state = master.leader.state();
         let access = state.access();
         let who = Principal::Master(master.id);
-        // With the new key the rotation can end, and a master that has not followed its beginning would take
-        // the state for an old one from then on.
+        // The new key lets the rotation end. A master whose credential had missed the rotation's start would
+        // then consider the state stale for ever.
         let has_followed = own.authorities().starts_with(&access.trusted());
         has_followed
             && state.has(Feature::LimitedClients)
@@ -139,7 +140,8 @@ async fn replace_key(master: &Master) -> anyhow::Result<()> {
                 certificate: None,
                 ..CredentialFile::of_member(master.cluster, &[], &[], &[], &secret)
             };
-            // First, since the masters must never know a key that is lost.
+            // Save the key before registering it: the masters must never record a key that a crash could
+            // lose.
             save(&master.dir, NEW_KEY, &file).await?;
             key
         }
@@ -148,7 +150,7 @@ async fn replace_key(master: &Master) -> anyhow::Result<()> {
         let command = AccessCommand::ReplaceKey { master: master.id, key };
         return match master.leader.propose(Command::Access(command), Some(term)).await {
             Ok(Reply::Client(MasterReply::Refused { code, about, .. })) => bail!("{code}: {about}"),
-            // Another master may lead now. The next round asks that one.
+            // The leader may have changed. The next round retries.
             _ => Ok(()),
         };
     }

@@ -22,7 +22,6 @@ fn of_file<T>(path: &Path, work: impl FnOnce(&mut ReadNext) -> Result<T, Invalid
     work(&mut next).with_context(|| format!("read {}", path.display()))
 }
 
-/// The contents of a backup.
 pub fn read(path: &Path) -> anyhow::Result<(Description, Metadata)> {
     of_file(path, backup::decode)
 }

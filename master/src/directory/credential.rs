@@ -14,11 +14,10 @@ pub use crate::config::CREDENTIAL;
 
 /// An empty file: this master has had a certificate, so it must not start without one.
 pub const CLOSED: &str = "closed";
-/// What a master with a certificate does without TLS, while callers without one are still served. The port must
-/// know it before the state is there: clients of earlier builds take a refusal as final.
+/// File that records whether a master with a certificate still accepts or makes connections without TLS. The
+/// listener needs this before the state is loaded: clients of earlier builds take a refusal as final.
 pub const PLAIN: &str = "plain";
-/// After a recovery from a backup: the number of the lost master whose certificate this one has until it gets its
-/// own.
+/// File with the id of the lost master whose certificate this master borrows after a recovery from a backup.
 const SHOWN_AS: &str = "shown-as";
 const ACCEPTED: &str = "accepted\n";
 const USED: &str = "used\n";
@@ -28,7 +27,7 @@ pub fn save(dir: &Path, file: &CredentialFile) -> anyhow::Result<()> {
     save_as(dir, CREDENTIAL, file)
 }
 
-/// The same under another name.
+/// Like `save`, under another file name.
 pub(crate) fn save_as(dir: &Path, name: &str, file: &CredentialFile) -> anyhow::Result<()> {
     write(&dir.join(name), &toml::to_string(file)?)
 }
@@ -37,7 +36,7 @@ fn write(path: &Path, text: &str) -> anyhow::Result<()> {
     write_private(path, text.as_bytes()).with_context(|| format!("write {}", path.display()))
 }
 
-/// Writes down what this master does without TLS from its next start on.
+/// Persists this master's policy for connections without TLS.
 pub(crate) fn save_plain(dir: &Path, plain: Plain) -> anyhow::Result<()> {
     let path = dir.join(PLAIN);
     let written = match plain {
@@ -51,12 +50,12 @@ pub(crate) fn save_plain(dir: &Path, plain: Plain) -> anyhow::Result<()> {
     written.with_context(|| format!("write {}", path.display()))
 }
 
-/// Writes down that this master has the certificate of another one, which is lost.
+/// Records that this master borrows the certificate of the master `lost`.
 pub(crate) fn save_shown_as(dir: &Path, lost: u64) -> anyhow::Result<()> {
     write(&dir.join(SHOWN_AS), &lost.to_string())
 }
 
-/// Whether this master has the certificate of another one.
+/// Whether this master has borrowed the certificate of `owner`.
 fn is_shown_as(dir: &Path, owner: Option<Principal>) -> bool {
     let lost = std::fs::read_to_string(dir.join(SHOWN_AS)).ok().and_then(|text| text.parse().ok());
     lost.is_some_and(|lost| owner == Some(Principal::Master(lost)))
@@ -113,7 +112,7 @@ fn parse(text: &str) -> anyhow::Result<std::sync::Arc<Credential>> {
     credential.context("it has no certificate")
 }
 
-/// Why a master of a closed cluster does not start without its credential.
+/// The error message for a missing credential in a cluster with certificates.
 pub fn lost(config: &Config) -> String {
     format!(
         "{} is missing, but this cluster has certificates: restore the file. If it is lost, remove this master, and add one with a \

@@ -1,6 +1,6 @@
-//! Creates the directory of a master that continues with what another one had, whose group is lost. Before
-//! that, it answers in place of the masters, and all stores list their chunks. No store has a lease until the
-//! recovery has ended.
+//! Disaster recovery: builds a new master's directory from a backup or from the directory of a master whose
+//! Raft group is lost. First it stands in for the masters while all stores report their chunks. No store gets
+//! a lease until the recovery has ended.
 
 mod certificate;
 
@@ -39,7 +39,7 @@ use std::time::{Duration, SystemTime};
 
 /// Upper bound for the chunkservers that were admitted since the recovered state.
 const ADMITTED_SINCE: u32 = 1 << 16;
-/// How often it checks which stores are missing.
+/// How often the recovery checks which stores have not reported yet.
 const LOOK: Duration = Duration::from_millis(200);
 
 /// What is left of a lost group: the contents of a master's directory, or of a backup.
@@ -51,15 +51,15 @@ struct OldGroupState {
 
 /// What a recovery waits for.
 pub enum Awaited<'a> {
-    /// The lists of these stores.
+    /// The chunk reports of these stores.
     Stores(&'a [StoreId]),
     /// All chunkservers, which have to join with this token.
     Joins(&'a Token),
-    /// Nothing from this store, for this reason: its copies do not count.
+    /// This store was refused, so its replicas are ignored.
     Nothing(StoreId, &'a Refusal),
 }
 
-/// What an administrator accepts to lose.
+/// The data loss that an administrator has agreed to.
 #[derive(Clone, Debug, Default)]
 pub struct AcceptedLoss {
     /// Stores that will never return.
@@ -68,8 +68,7 @@ pub struct AcceptedLoss {
     pub changes: bool,
 }
 
-/// Creates the directory of a new master from `from`, which is the directory of another master or a backup. `tell` is
-/// called with what is waited for.
+/// Creates the directory of a new master from `from`, which is the directory of another master or a backup. `on_progress` reports what the recovery is waiting for.
 ///
 /// # Errors
 /// A directory cannot be used, or a store that is accepted as lost is in service.
@@ -119,7 +118,7 @@ pub fn recover(
         certificate.save(config, &mut left.state)?;
     }
     runtime.block_on(write(config, &left))?;
-    // Only this makes it the directory of a master.
+    // The identity is written last: a master starts only from a directory that has one.
     crate::directory::claim(config)?;
     Ok(recovered)
 }
@@ -231,7 +230,8 @@ async fn survey(
     Ok(told.survey)
 }
 
-/// What stores have listed, and the last chunk of each list so far: `None` if the list is complete.
+/// The stores' chunk reports so far. `after` has the last chunk of each report, or `None` once it is
+/// complete.
 #[derive(Default)]
 struct StoreListings {
     survey: Survey,
@@ -240,11 +240,11 @@ struct StoreListings {
     uuids: BTreeMap<u128, (StoreId, Option<ServerId>)>,
     /// The stores whose copies do not count, and why.
     refused: BTreeMap<StoreId, Refusal>,
-    /// The parts of each list of callers so far, by the store and the chunkserver that reports it.
+    /// The access lists that have been received in part, by the reporting store's UUID and its chunkserver.
     access: BTreeMap<(u128, Option<ServerId>), AccessList>,
 }
 
-/// A part of what a store lists.
+/// One page of a store's report.
 #[derive(Default)]
 struct Listing {
     chunks: Vec<ReportedChunk>,
@@ -254,9 +254,8 @@ struct Listing {
     cluster: RememberedCluster,
 }
 
-/// Answers in place of the masters.
+/// Stands in for the masters to collect the stores' reports.
 struct SurveyServer {
-    /// The recovered state.
     state: Metadata,
     lost: Vec<StoreId>,
     joining: Option<Joining>,
@@ -269,7 +268,7 @@ struct Joining {
     cluster: ClusterId,
     /// SHA-256 of the token's secret.
     token: [u8; 32],
-    /// The public keys of those that have joined, in this order.
+    /// The public keys of the chunkservers that have joined, in order of arrival.
     keys: Mutex<Vec<PublicKey>>,
 }
 
@@ -323,7 +322,7 @@ impl SurveyServer {
         StoreReply::RequestChunks { after: *told.after.entry(id).or_insert(Some(ChunkHandle::HOLE)) }
     }
 
-    /// A store lists some of its chunks, or after them some of its strips.
+    /// Handles one page of a store's report. Chunks come first, then strips.
     fn holds(
         &self,
         uuid: u128,
@@ -356,7 +355,7 @@ impl SurveyServer {
 }
 
 impl StoreListings {
-    /// A part of the list of callers that the store's chunkserver has received last.
+    /// Adds one page of the access list that the store's chunkserver last received.
     fn add_access(&mut self, from: (u128, Option<ServerId>), part: AccessList, last: bool) {
         let mut list =
             self.access.remove(&from).filter(|list| list.version == part.version).unwrap_or_default();
@@ -434,7 +433,7 @@ impl Handler for SurveyServer {
     }
 }
 
-/// Writes an image of the state, and a log that begins after it, for a group of one master.
+/// Writes a Raft snapshot of the state, and a log that begins after it, for a group of one master.
 async fn write(config: &Config, left: &OldGroupState) -> anyhow::Result<()> {
     let node = RaftNode::new(&config.listen);
     let voters = Voters::new(vec![BTreeSet::from([config.id])], BTreeMap::from([(config.id, node)]))?;

@@ -22,13 +22,12 @@ use std::sync::OnceLock;
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// What a visitor gets in place of names.
+/// Shown to visitors who may not see names of files and clients.
 const NO_NAMES: &str = "Files, events and clients are shown only to root, to the user as which this master runs, and to visitors \
                         with the password. To have one, set `http_token_file` in the master's configuration.";
 
-/// Answers requests for the dashboard.
 pub struct Dashboard {
-    /// The address at which it is served.
+    /// The address at which the dashboard is served.
     own: SocketAddr,
     /// The file with the token that opens the dashboard. Without one, only this machine gets an answer.
     token_file: Option<PathBuf>,
@@ -36,14 +35,12 @@ pub struct Dashboard {
 }
 
 impl Dashboard {
-    /// `own` is the address at which it is served, and `token_file` is `http_token_file` of the configuration.
     pub fn new(own: SocketAddr, token_file: Option<PathBuf>) -> Dashboard {
         Dashboard { own, token_file, source: OnceLock::new() }
     }
 
     /// Answers a request; `None` if it is not for the dashboard. `master` is missing until the master has
-    /// read its state. This waits for the leading master, so it must run on a thread that may wait, of a
-    /// runtime.
+    /// read its state. Blocks on the leader, so it must run on a blocking thread of a Tokio runtime.
     pub fn answer(&self, request: &Request, master: Option<&Master>) -> Option<Response> {
         let file = match request.path.as_str() {
             "/" | "/files" | "/events" | "/clients" => None,
@@ -57,7 +54,8 @@ impl Dashboard {
             (Ok(_), Some((kind, text)), _) => Response::new(200, kind, text),
             (Ok(_), None, None) => Response::text(503, "this master still reads its state; try again soon"),
             (Ok(visitor), None, Some(master)) => {
-                // A cluster that takes callers without a certificate tells all of them its names.
+                // A cluster that accepts callers without a certificate reveals its file names to anybody
+                // anyway.
                 let sees_names = visitor == Visitor::Trusted || master.credentials.accept_plain();
                 let (status, page) = self.html(request, master, sees_names);
                 Response::new(status, "text/html; charset=utf-8", page)
@@ -68,7 +66,6 @@ impl Dashboard {
         Some(response)
     }
 
-    /// The status and the page.
     fn html(&self, request: &Request, master: &Master, sees_names: bool) -> (u16, String) {
         let source = self.source.get_or_init(|| Source::new(master));
         let runtime = tokio::runtime::Handle::current();

@@ -1,4 +1,4 @@
-//! The looks and the parts that the dashboard shares with the reports of drills and benchmarks. `maud` escapes all texts.
+//! The style sheet and HTML components that the dashboard shares with the reports of drills and benchmarks. `maud` escapes all texts.
 
 pub mod chart;
 pub mod text;
@@ -7,10 +7,9 @@ use common::wire::health::Severity;
 use common::wire::health::events::{Event, EventKind};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
-/// The style sheet.
 pub const STYLE: &str = include_str!("html/style.css");
 
-/// A page that is one file. Browsers load and run nothing for it.
+/// A self-contained page, without scripts or external resources.
 pub fn report(title: &str, content: &Markup) -> String {
     let page = html! {
         (DOCTYPE)
@@ -31,7 +30,7 @@ pub fn report(title: &str, content: &Markup) -> String {
     page.into_string()
 }
 
-/// A text in which commands stand between backquotes.
+/// Renders text, with the parts between backquotes as code.
 pub fn with_commands(text: &str) -> Markup {
     html! {
         @for (n, part) in text.split('`').enumerate() {
@@ -40,7 +39,7 @@ pub fn with_commands(text: &str) -> Markup {
     }
 }
 
-/// Facts, each with its name.
+/// A definition list of names and values.
 pub fn facts(facts: &[(&str, String)]) -> Markup {
     html! { dl.facts { @for (name, value) in facts { div { dt { (name) } dd.item { (value) } } } } }
 }

@@ -9,13 +9,13 @@ use std::time::{Duration, Instant};
 use tokio::io::unix::AsyncFd;
 use tokio::sync::mpsc;
 
-/// Most commands in a batch.
+/// Maximum number of commands in a batch.
 pub const BATCH_MAX: usize = 512;
 /// A batch with this many bytes takes no further command. Each master writes it to its log at once.
 const BATCH_BYTES: usize = 4 * 1024 * 1024;
 /// Longest time that a batch waits for commands that are expected.
 const GATHER_MAX: Duration = Duration::from_millis(1);
-/// It also waits at most this many times as long as the last batch took: a client that creates a file and
+/// A batch also waits at most this many times as long as the last batch took: a client that creates a file and
 /// then writes to it is back after two rounds.
 const GATHER_ROUNDS: u32 = 2;
 
@@ -43,15 +43,14 @@ pub struct Batcher<T> {
     /// The commands, each with its size in bytes.
     queue: mpsc::Receiver<(T, usize)>,
     pause: Pause,
-    /// How many commands were in the last batch, or waited, when it was written.
+    /// Expected size of the next batch: the last batch plus the commands that were queued when it completed.
     expected: usize,
-    /// How long to wait for them.
+    /// How long to wait for the expected commands.
     patience: Duration,
     began: Instant,
 }
 
 impl<T> Batcher<T> {
-    /// For this queue.
     pub fn new(queue: mpsc::Receiver<(T, usize)>) -> io::Result<Batcher<T>> {
         let (expected, patience, began) = (1, Duration::ZERO, Instant::now());
         Ok(Batcher { queue, pause: Pause::new()?, expected, patience, began })
@@ -91,7 +90,7 @@ impl<T> Batcher<T> {
         batch.commands
     }
 
-    /// A batch of this many commands is written.
+    /// Records that a batch of `len` commands has been written.
     pub fn done(&mut self, len: usize) {
         self.expected = len + self.queue.len();
         self.patience = (GATHER_ROUNDS * self.began.elapsed()).min(GATHER_MAX);
@@ -101,8 +100,7 @@ impl<T> Batcher<T> {
 /// Pauses that are shorter than a tick of the runtime's timers, which is a millisecond.
 struct Pause {
     timer: AsyncFd<OwnedFd>,
-    /// The end of the pause that is set. A pause that is interrupted and then continues needs no further
-    /// system call.
+    /// The deadline for which the timer is armed. Resuming an interrupted pause then needs no system call.
     set: Option<Instant>,
 }
 

@@ -1,5 +1,5 @@
-//! What waits for the caches of mounts: changes wait until mounts have dropped what they concern, and mounts wait until
-//! there is something to drop.
+//! Wake-ups for cache invalidation: a change waits until mounts have invalidated the entries that it affects,
+//! and mounts long-poll for invalidations.
 
 use crate::leader::Leader;
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
-/// Wakes those that wait.
+/// Wakes the polls of mounts, and the changes that wait for invalidations.
 #[derive(Default)]
 pub struct CacheWakes {
     /// The mounts, by the numbers of their leases.
@@ -16,12 +16,12 @@ pub struct CacheWakes {
 }
 
 impl CacheWakes {
-    /// What a mount waits for. `left` has to follow.
+    /// Subscribes a mount's poll to new invalidations. The caller must call `unsubscribe` afterwards.
     pub fn mount(&self, lease: u64) -> Arc<Notify> {
         self.mounts.lock().expect("never poisoned").entry(lease).or_default().clone()
     }
 
-    /// A mount waits no more.
+    /// Ends a subscription, and frees the signal if no other poll uses it.
     pub fn left(&self, lease: u64, notify: Arc<Notify>) {
         drop(notify);
         let mut mounts = self.mounts.lock().expect("never poisoned");
@@ -30,25 +30,25 @@ impl CacheWakes {
         }
     }
 
-    /// Wakes mounts that have to drop something.
+    /// Wakes the mounts that have new invalidations.
     pub fn wake_mounts(&self, leases: &BTreeSet<u64>) {
         let mounts = self.mounts.lock().expect("never poisoned");
         leases.iter().filter_map(|lease| mounts.get(lease)).for_each(|notify| notify.notify_waiters());
     }
 
-    /// What a change waits for.
+    /// Completes at the next call of `wake_changes`.
     pub fn change(&self) -> Notified<'_> {
         self.changes.notified()
     }
 
-    /// A mount has dropped something, or a change is over.
+    /// Wakes the waiting changes after a mount has acknowledged an invalidation or a change has ended.
     pub fn wake_changes(&self) {
         self.changes.notify_waiters();
     }
 }
 
-/// Marks what a change concerns, so that no other mount caches it. It goes when the change is applied, or can never be any
-/// more.
+/// Guard that keeps other mounts from caching the entries that a change affects. Dropped once the change is
+/// applied or can no longer be.
 pub struct CacheMark {
     leader: Arc<Leader>,
     term: u64,
@@ -56,7 +56,6 @@ pub struct CacheMark {
 }
 
 impl CacheMark {
-    /// For a change that begins in this term.
     pub fn new(leader: &Arc<Leader>, term: u64, number: u64) -> CacheMark {
         CacheMark { leader: leader.clone(), term, number }
     }

@@ -1,4 +1,4 @@
-//! Has clients return delegations of directories when others need them, and ends those of silent clients.
+//! Recalls directory delegations that other clients need, and revokes those of silent clients.
 //! `master_core::leader::DelegationLeases` decides.
 
 use crate::leader::Leader;
@@ -13,21 +13,20 @@ use tokio::sync::Notify;
 
 /// How often a waiting request checks whether the holder has become silent.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
-/// How often to look for clients that have not been heard of for very long.
+/// How often to check for holders that have long been silent.
 const IDLE_CHECK: Duration = Duration::from_secs(30);
 
-/// The delegations as the leader sees them.
+/// Recalls and revokes directory delegations on the leader.
 pub struct DelegationRecaller {
     leader: Arc<Leader>,
     leases: Mutex<DelegationLeases>,
-    /// Wakes clients that ask what they have to return.
+    /// Wakes the clients that long-poll for recalls.
     wanted: Notify,
-    /// Wakes requests that wait for a return.
+    /// Wakes the requests that wait for a delegation to be returned.
     returned: Notify,
 }
 
 impl DelegationRecaller {
-    /// For the master with this leader's side.
     pub fn new(leader: Arc<Leader>) -> DelegationRecaller {
         let (leases, wanted, returned) = Default::default();
         DelegationRecaller { leader, leases, wanted, returned }
@@ -42,7 +41,7 @@ impl DelegationRecaller {
         leases
     }
 
-    /// Has a client return a delegation. Returns whether it was returned, or ended, in time.
+    /// Recalls a delegation. Returns whether it was returned or revoked before `until`.
     pub async fn wait_for_return(&self, conflict: DelegationConflict, until: Instant) -> bool {
         let is_there = || self.leader.state().delegated_to(conflict.directory) == Some(conflict.holder);
         loop {
@@ -63,8 +62,8 @@ impl DelegationRecaller {
         }
     }
 
-    /// If a client has lost the right to its delegations: the term in which this master leads, and may end them. Another
-    /// leader could have heard of the client before a later term.
+    /// The current term, if the holder's lease has expired. The revocation is valid only in this term: before
+    /// a later one, another leader could have renewed the lease.
     fn term_to_end(&self, holder: ClientId, now: Instant) -> Option<u64> {
         let term = self.leader.begin_if_new()?;
         let began = now.checked_sub(self.leader.led_for()).unwrap_or(now);
@@ -88,8 +87,7 @@ impl DelegationRecaller {
         }
     }
 
-    /// Ends the delegations of clients that have not been heard of for very long. Runs until the process
-    /// ends.
+    /// Background task that revokes the delegations of clients that have long been silent.
     pub async fn watch(self: Arc<Self>) {
         loop {
             tokio::time::sleep(IDLE_CHECK).await;
@@ -122,7 +120,7 @@ impl DelegationRecaller {
         self.returned.notify_waiters();
     }
 
-    /// Waits until a client that was heard of has to return something, but not beyond `until`.
+    /// Renews a holder's lease, and waits for a recall, at most until `until`.
     pub async fn poll(&self, holder: ClientId, heard: Instant, until: tokio::time::Instant) -> MasterReply {
         let poll = self.leases().on_poll(holder, self.leader.time_of(heard));
         match poll {

@@ -17,16 +17,16 @@ const SIGNALS: usize = 1024;
 /// Waiting clients and recalls, for all files.
 pub struct LockQueues {
     state: Mutex<State>,
-    /// Time counts from here.
+    /// The origin of `now`.
     born: Instant,
 }
 
 #[derive(Default)]
 struct State {
     queues: leader::LockQueues,
-    /// A part of a file was returned.
+    /// Signalled when a lock range of the file is returned.
     returned: Signals<Lockable>,
-    /// A client has to return something.
+    /// Signalled when one of the client's lock delegations is recalled.
     recalled: Signals<ClientId>,
 }
 
@@ -54,7 +54,7 @@ impl<K: Eq + Hash> Signals<K> {
     }
 }
 
-/// A place among the waiting clients.
+/// A client's place in the wait queue for a lock range.
 pub struct QueuePlace {
     locks: Arc<LockQueues>,
     of: Lockable,
@@ -73,15 +73,15 @@ impl LockQueues {
         Time(self.born.elapsed().as_nanos() as u64)
     }
 
-    /// Takes a place, or returns to it.
+    /// Enqueues a client, or resumes its earlier place in the queue.
     pub fn wait(self: &Arc<Self>, of: Lockable, wanted: WantedRange) -> QueuePlace {
         let mut state = self.state.lock().expect("never poisoned");
         state.queues.on_asked(self.now(), of, wanted);
         QueuePlace { locks: self.clone(), of, wanted, returned: state.returned.get(of) }
     }
 
-    /// Determines whether a client can lock a range now. If another one has it without need, this asks that one to
-    /// return it.
+    /// Checks whether a client can lock a range now. Recalls the range if another client holds an unused
+    /// delegation of it.
     pub fn look(&self, metadata: &Metadata, of: Lockable, wanted: &WantedRange) -> RangeState {
         let mut state = self.state.lock().expect("never poisoned");
         let found = state.queues.look(self.now(), metadata, of, wanted);
@@ -91,7 +91,7 @@ impl LockQueues {
         found
     }
 
-    /// A client has claimed what it may have waited for.
+    /// Updates the wait queue after a client has acquired a range.
     pub fn claimed(&self, of: Lockable, holder: ClientId, range: LockRange) {
         self.state.lock().expect("never poisoned").queues.on_claimed(self.now(), of, holder, range);
     }
@@ -101,19 +101,19 @@ impl LockQueues {
         self.state.lock().expect("never poisoned").returned.send(of);
     }
 
-    /// A client has ended, and lost these claims.
+    /// Wakes the waiters for the files in `claimed`, whose holder has lost its lock delegations.
     pub fn ended(&self, holder: ClientId, claimed: &[Lockable]) {
         let mut state = self.state.lock().expect("never poisoned");
         state.queues.recalls.take(holder);
         claimed.iter().for_each(|of| state.returned.send(*of));
     }
 
-    /// Drops the recalls of all clients that cannot have claims any more.
+    /// Discards the recalls for clients that no longer hold lock delegations.
     pub fn keep(&self, is_holder: impl Fn(ClientId) -> bool) {
         self.state.lock().expect("never poisoned").queues.recalls.keep(is_holder);
     }
 
-    /// The files of which a client has to return something, as soon as there are any; none after `limit`.
+    /// Waits for recalls of a client's lock delegations, and returns their files. Empty after `limit`.
     pub async fn recalls(&self, holder: ClientId, limit: Duration) -> Vec<Lockable> {
         let recalled = self.state.lock().expect("never poisoned").recalled.get(holder);
         // From here on, new recalls wake this up. Earlier ones are already in the list.
@@ -129,8 +129,7 @@ impl LockQueues {
 }
 
 impl QueuePlace {
-    /// Signals that something was returned that this client waits for. Get this before checking whether the
-    /// range is free.
+    /// Completes when a range of the file is returned. Call this before checking whether the range is free.
     pub fn changed(&self) -> Notified<'_> {
         self.returned.notified()
     }

@@ -1,5 +1,4 @@
-//! The observations of a master, for reports on the cluster's health (`HealthCheck::report`). It is kept in
-//! memory. All masters observe what is in the replicated state, such as which stores are down. Only the
+//! In-memory observations for the health report (`HealthCheck::report`). All masters observe what is in the replicated state, such as which stores are down. Only the
 //! leader knows which masters are silent, and what stores report to it.
 
 use crate::leader::Leader;
@@ -10,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-/// A store that was suspected counts as well only after this time: a slow disk gets new work between two suspicions.
+/// A store that was suspected counts as healthy only after this time: a slow disk gets new work between two suspicions.
 const WELL_AFTER: Duration = Duration::from_secs(30);
 /// A store repeats its report of a corrupt copy every 500 ms. If it has not done so for this time, the copy was replaced.
 const CORRUPT_WITHIN: Duration = Duration::from_secs(5);
@@ -19,10 +18,10 @@ const CORRUPT_MAX: usize = 1000;
 /// Maximum number of chunks with different replicas that are remembered.
 const DIFFERENT_MAX: usize = 1000;
 
-/// Since when something is the case for each of these items.
+/// For each item, the time since which a condition has held.
 type Since<T> = BTreeMap<T, Instant>;
 
-/// Takes note of the items for which it is the case now.
+/// Replaces the set of items for which the condition holds. Items that remain keep their start times.
 fn update<T: Ord>(since: &mut Since<T>, now: BTreeSet<T>) {
     since.retain(|item, _| now.contains(item));
     for item in now {
@@ -30,7 +29,7 @@ fn update<T: Ord>(since: &mut Since<T>, now: BTreeSet<T>) {
     }
 }
 
-/// The same for a single fact.
+/// Like `update`, for a single condition.
 fn update_one(since: &mut Option<Instant>, is_so: bool) {
     *since = is_so.then(|| since.unwrap_or_else(Instant::now));
 }
@@ -39,12 +38,11 @@ fn ms(since: &Instant) -> u64 {
     since.elapsed().as_millis() as u64
 }
 
-/// For how long something has been the case for each item, in milliseconds.
+/// How long the condition has held for each item, in milliseconds.
 fn ages<T: Clone + Ord>(since: &Since<T>) -> BTreeMap<T, u64> {
     since.iter().map(|(item, since)| (item.clone(), ms(since))).collect()
 }
 
-/// The observations of this master.
 #[derive(Default)]
 pub struct Observations(Mutex<Observed>);
 
@@ -63,11 +61,11 @@ struct Observed {
     clocks: BTreeMap<u64, (i64, Instant)>,
     /// Masters whose disks are full.
     full: Since<u64>,
-    /// Stores with different builds are in service.
+    /// Since when stores of different builds have been in service.
     mixed: Option<Instant>,
-    /// Little space is left.
+    /// Since when the cluster has been low on space.
     low_space: Option<Instant>,
-    /// Replicas have to share racks.
+    /// Since when replicas have had to share racks.
     few_racks: Option<Instant>,
     /// The problems that make the next failure costly, by their codes.
     next_failure: Since<String>,
@@ -75,18 +73,19 @@ struct Observed {
     out_of_service: BTreeSet<StoreId>,
     /// Copies that did not match their checksums.
     corrupt: BTreeMap<StoreId, BTreeMap<ChunkHandle, CorruptCopy>>,
-    /// Chunks whose conversion has found that replicas differ: since when that is known, and the epoch of the last attempt.
+    /// Chunks whose replicas were found to differ during erasure coding: the time of discovery, and the last
+    /// attempt's epoch.
     different_replicas: BTreeMap<ChunkHandle, (Instant, Epoch)>,
 }
 
-/// A copy that does not match its checksums, or did not.
+/// A replica that was reported as corrupt. It may have been replaced since.
 #[derive(Clone, Copy)]
 struct CorruptCopy {
-    /// The first report.
+    /// Time of the first report.
     found: Instant,
-    /// Since when its store has reported it again and again.
+    /// Start of the current uninterrupted series of reports.
     since: Instant,
-    /// The last report.
+    /// Time of the last report.
     last: Instant,
 }
 
@@ -97,7 +96,7 @@ impl CorruptCopy {
 }
 
 impl Observations {
-    /// Looks at the cluster. Each master does this regularly.
+    /// Refreshes the observations from the current state. Every master calls this periodically.
     pub fn update(&self, leader: &Leader) {
         let masters = leader.members().map(|members| members.all).unwrap_or_default();
         let silent = masters.iter().filter(|(_, master)| !master.live).map(|(id, _)| *id).collect();
@@ -119,7 +118,8 @@ impl Observations {
         let codes = state.health().cost_of_next_failure(&view).into_iter().map(|problem| problem.code);
         update(&mut observed.next_failure, codes.collect());
         observed.forget_corruption(&state);
-        // The replacement of a replica begins a new epoch. So does the next conversion, whose result is awaited.
+        // A new epoch means that a replica was replaced, unless it belongs to a new conversion job that is
+        // still running.
         observed.different_replicas.retain(|handle, (_, epoch)| {
             let chunk = state.chunk(*handle).filter(|chunk| chunk.code().is_none());
             chunk.is_some_and(|chunk| chunk.epoch == *epoch || state.jobs().contains_key(handle))
@@ -178,7 +178,7 @@ impl Observations {
         update(&mut self.0.lock().expect("never poisoned").full, masters);
     }
 
-    /// The observations for a report. `live` contains the stores that were heard of just now, and `scrubs` the last
+    /// The observations for a report. `live` contains the stores with a recent heartbeat, and `scrubs` the last
     /// reports of stores on their scrubs.
     pub fn view(
         &self,
@@ -220,7 +220,7 @@ impl Observations {
 }
 
 impl Observed {
-    /// What is known of the masters that vote.
+    /// The health observations for each voting master.
     fn voters(&self, masters: BTreeMap<u64, Member>) -> BTreeMap<u64, MasterView> {
         let master = |(id, member): (u64, Member)| {
             let silent_ms = self.silent.get(&id).map(ms);

@@ -19,7 +19,7 @@ const LOG_BYTES_MIN: u64 = 64 * 1024 * 1024;
 /// The masters of a group write their snapshots at different times: each waits longer than the one before, by
 /// this fraction (1/8).
 const STAGGER: u64 = 8;
-/// The number of masters with different times.
+/// Number of distinct snapshot thresholds. A master uses its id modulo this.
 const MASTERS: u64 = 4;
 /// How often the log is checked.
 const TICK: Duration = Duration::from_millis(500);
@@ -40,7 +40,7 @@ async fn round(raft: &Raft, log: &LogStore, room: &DiskSpace) -> Result<(), Fata
     };
     let most = LOG_BYTES_MIN.max(room.last_image());
     let (is_due, stays) = match room.short_for() {
-        // Each segment that becomes free is space for the next one.
+        // On a full disk, purge as early as possible, so that old segments can be reused.
         Some(_) => (log.before(1).is_some_and(|last| last > image), 1),
         None => (log.bytes_after(image) >= most + most / STAGGER * (id % MASTERS), most),
     };

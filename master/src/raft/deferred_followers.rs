@@ -17,15 +17,15 @@ use std::time::{Duration, Instant};
 pub const DEFERRED_FOR: Duration = Duration::from_millis(4);
 /// An append with this many entries is not held back, so that a follower that is far behind catches up.
 pub const DEFERRED_ENTRIES_MAX: usize = 128;
-/// Weight of a new answer in the mean time of a follower's answers (1/8).
+/// Weight of a new sample in the moving average of a follower's latency (1/8).
 const FOLLOWS: u32 = 8;
-/// A deferred follower replaces a needed one that takes this many times as long.
+/// A deferred follower takes the place of a quorum follower whose latency is this many times higher.
 const FASTER: u32 = 2;
 
 /// How fast a follower answers.
 #[derive(Clone, Copy, Debug, Default)]
 struct FollowerReplies {
-    /// Whether there is a connection to it. Without one, no appends are in progress, and none will be
+    /// Whether there is a connection to the follower. Without one, no appends are in progress, and none will be
     /// answered.
     connected: bool,
     mean: Duration,
@@ -35,7 +35,7 @@ struct FollowerReplies {
 }
 
 impl FollowerReplies {
-    /// How slow it is now. A follower that has not answered yet is at least as slow as it has taken so far.
+    /// The follower's mean latency, or the time for which a reply has been outstanding if that is longer.
     fn slowness(&self, now: Instant) -> Duration {
         self.mean.max(self.waits(now))
     }
@@ -52,12 +52,12 @@ impl FollowerReplies {
 struct State {
     /// The followers that vote. Empty while the voters change.
     followers: BTreeSet<u64>,
-    /// Those that form a majority with this master.
+    /// The followers that get entries at once. With the leader they form a majority.
     first: BTreeSet<u64>,
     answers: BTreeMap<u64, FollowerReplies>,
 }
 
-/// What a leader knows about its followers.
+/// The leader's record of its followers' latencies.
 #[derive(Default)]
 pub struct Followers {
     state: Mutex<State>,
@@ -66,7 +66,6 @@ pub struct Followers {
 }
 
 impl Followers {
-    /// For a master whose log is on this disk.
     pub fn new(own: Arc<DiskWatchdog>) -> Followers {
         Followers { state: Mutex::default(), own }
     }

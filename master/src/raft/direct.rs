@@ -8,7 +8,7 @@ use std::path::Path;
 /// The alignment that `O_DIRECT` requires, in bytes.
 pub const BLOCK: usize = 4096;
 
-/// Opens a file for such writes, or creates it. Existing contents stay.
+/// Opens a file for direct writes, or creates it. Existing contents stay.
 pub fn open(path: &Path) -> io::Result<File> {
     common_net::disk::open_direct(OpenOptions::new().create(true).truncate(false), 0, path)
 }
@@ -33,7 +33,7 @@ pub struct Pieces {
     buffer: Aligned,
     /// Bytes in the buffer that are not written yet.
     waiting: usize,
-    /// The offset in the file at which they belong.
+    /// The file offset of the buffered bytes.
     offset: u64,
 }
 

@@ -17,10 +17,10 @@ const IMAGE_BYTES_MIN: u64 = 16 * 1024 * 1024;
 /// The next image may be larger than the last one by this fraction (1/2).
 const GROWTH_PARTS: u64 = 2;
 
-/// The space that the log and the images have. The log, the images and the leader share this.
+/// Tracks disk space for the Raft log and snapshots.
 #[derive(Debug, Default)]
 pub struct DiskSpace {
-    /// Directory of the images.
+    /// Directory of the Raft snapshots.
     dir: PathBuf,
     log_is_short: AtomicBool,
     /// Bytes that are left in the log.
@@ -36,7 +36,7 @@ pub struct DiskSpace {
 }
 
 impl DiskSpace {
-    /// For images in this directory, which is created if necessary.
+    /// Reserves space for a Raft snapshot in `dir`, which is created if necessary.
     pub fn open(dir: &Path) -> io::Result<Arc<DiskSpace>> {
         std::fs::create_dir_all(dir)?;
         let room = DiskSpace { dir: dir.into(), log_left: u64::MAX.into(), ..DiskSpace::default() };
@@ -44,17 +44,14 @@ impl DiskSpace {
         Ok(Arc::new(room))
     }
 
-    /// The directory of the images.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// The path of the current image.
     pub fn image_path(&self) -> PathBuf {
         DiskSpace::image_path_in(&self.dir)
     }
 
-    /// The same in any directory.
     pub fn image_path_in(dir: &Path) -> PathBuf {
         dir.join("snapshot")
     }
@@ -65,7 +62,7 @@ impl DiskSpace {
     }
 
     /// Checks that the disk has this many bytes left. Without this check, an attempt to reserve them could
-    /// take the last ones from others that need less.
+    /// take the remaining space from writers that need less.
     ///
     /// # Errors
     /// The disk is full, or its free space is unknown.
@@ -105,17 +102,15 @@ impl DiskSpace {
         self.log_is_short.load(Ordering::Relaxed)
     }
 
-    /// Records how many bytes are left in the log.
     pub fn set_log_left(&self, bytes: u64) {
         self.log_left.store(bytes, Ordering::Relaxed);
     }
 
-    /// How many bytes are left in the log.
     pub fn log_left(&self) -> u64 {
         self.log_left.load(Ordering::Relaxed)
     }
 
-    /// For how long there has been too little space, if there is.
+    /// How long the disk has been short of space; `None` if it is not.
     pub fn short_for(&self) -> Option<Duration> {
         self.since.lock().expect("never poisoned").map(|since| since.elapsed())
     }
@@ -125,7 +120,7 @@ impl DiskSpace {
         self.short_for().is_some() || self.has(SEGMENT_BYTES).is_err()
     }
 
-    /// Call this before writing an image, and drop the result afterwards.
+    /// The lock to hold while writing an image.
     pub fn writing(&self) -> MutexGuard<'_, ()> {
         self.writing.lock().expect("never poisoned")
     }

@@ -11,11 +11,11 @@ use std::time::{Duration, Instant};
 
 const TOO_LONG: Duration = Duration::from_millis(DISK_HUNG_MS);
 
-/// When the operation in progress began.
+/// Times the disk operations of the Raft log.
 #[derive(Debug)]
 pub struct DiskWatchdog {
     opened: Instant,
-    /// Milliseconds after `opened`, plus one; 0 if no operation is in progress.
+    /// Start of the current operation, in milliseconds after `opened` plus one; 0 if idle.
     began: AtomicU64,
     /// How long the complete operations took.
     pub times: SharedHistogram,
@@ -35,7 +35,7 @@ impl Default for DiskWatchdog {
 }
 
 impl DiskWatchdog {
-    /// For a log in this directory. Until the result is dropped, a thread logs when the disk hangs.
+    /// Starts a thread that logs when the disk of `dir` hangs. The thread ends when the watchdog is dropped.
     pub fn watch(dir: &Path) -> std::io::Result<Arc<DiskWatchdog>> {
         let hung = Arc::new(DiskWatchdog::default());
         let (watched, dir) = (Arc::downgrade(&hung), dir.to_owned());

@@ -13,13 +13,13 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::vote::RaftLeaderId;
 use std::time::Duration;
 
-/// Is added to the length of the lease, since clocks may run at slightly different rates.
+/// Added to the length of the lease, since clocks may run at slightly different rates.
 const MARGIN: Duration = Duration::from_millis(10);
-/// The followers ask one after another: the first one may lack entries, and two that ask at the same time
-/// share the votes.
+/// Delay between the followers' candidacies: the first may lack entries, and simultaneous candidates split
+/// the vote.
 const STAGGER: Duration = Duration::from_millis(40);
 
-/// The connection has just ended on which a leader with this vote sent entries.
+/// Schedules an election after the connection from the leader with this vote has closed.
 pub async fn connection_ended(raft: &Raft, vote: Vote) {
     let lease = Duration::from_millis(raft.config().election_timeout_max);
     let Some(rank) = rank(raft, &vote) else { return };

@@ -167,7 +167,7 @@ fn write_part(out: &mut Pieces, part: &[u8]) -> io::Result<()> {
 pub struct Images {
     room: Arc<DiskSpace>,
     current: Mutex<Option<Snapshot>>,
-    /// When it was written.
+    /// When the current image was written.
     written: Mutex<Option<SystemTime>>,
     /// The number of the next image that is received.
     next: AtomicU64,
@@ -201,7 +201,6 @@ impl Images {
         Ok((Arc::new(images), held))
     }
 
-    /// The current image.
     pub fn current(&self) -> Option<Snapshot> {
         self.current.lock().expect("never poisoned").clone()
     }
@@ -285,12 +284,11 @@ pub struct Incoming {
 }
 
 impl Incoming {
-    /// Adds its next part. The description is already in it.
+    /// Appends the next part of the state. `Images::receive` has already written the description.
     pub fn push(&mut self, part: &[u8]) -> io::Result<()> {
         write_part(&mut self.out, part)
     }
 
-    /// Completes the image.
     pub fn end(mut self) -> io::Result<Image> {
         write_part(&mut self.out, &[])?;
         self.out.end()?;

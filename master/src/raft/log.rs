@@ -38,22 +38,22 @@ use std::sync::{Arc, Mutex, mpsc};
 
 /// A batch takes no further records when it has this many bytes.
 const GROUP_BYTES: usize = 1024 * 1024;
-/// Most bytes of entries that one read returns.
+/// Maximum bytes of entries that one read returns.
 const READ_BYTES_MAX: usize = 2 * 1024 * 1024;
-/// Most requests that wait for the writer.
+/// Capacity of the writer thread's queue.
 const QUEUE: usize = 4096;
 
 enum Done {
     Flushed(IOFlushed<TypeConfig>),
     Told(tokio::sync::oneshot::Sender<io::Result<()>>),
-    /// Nobody: a later request is part of the same call, and it fails if this one does.
+    /// No notification: a later request of the same call fails if this one does, and reports that.
     Later,
 }
 
 struct Request {
     /// Records, each with its tag and bytes.
     records: Vec<(u8, Vec<u8>)>,
-    /// The entries among them.
+    /// The indexes of the log entries in `records`.
     entries: Option<RangeInclusive<u64>>,
     /// Entries from this index on are removed.
     truncated: Option<u64>,
@@ -84,7 +84,7 @@ struct Segment {
     file: File,
 }
 
-/// The number of a segment, and its entries, which are not in memory otherwise.
+/// The sequence number and entries of an old segment that was read from disk.
 type Read = (u64, Arc<BTreeMap<u64, (RaftEntry, usize)>>);
 
 struct Writer {
@@ -233,8 +233,8 @@ impl LogStore {
         }
     }
 
-    /// Whether this log lacks an entry that another one had. For purged entries this is unknown, and the
-    /// result is false.
+    /// Whether this log lacks `entry`, or has a different one at its index. `false` for a purged index, where
+    /// that is unknown.
     pub async fn lacks(&self, entry: LogEntry) -> io::Result<bool> {
         let found = self.clone().some_entries(entry.index, entry.index + 1, usize::MAX).await?;
         Ok(match found.first().map(|found| &found.payload) {
@@ -269,12 +269,12 @@ impl LogStore {
         self.segment_pool.make();
     }
 
-    /// Tells for how long the log's disk has completed nothing.
+    /// The watchdog that times this log's disk operations.
     pub fn disk_watchdog(&self) -> Arc<DiskWatchdog> {
         self.watchdog.clone()
     }
 
-    /// Checks that no file is missing between the last image and the log, whose last entry is `image`.
+    /// Checks that no file is missing between the log and the Raft snapshot, which ends at the entry `image`.
     ///
     /// # Errors
     /// Something is missing that this master has confirmed to others.
@@ -341,11 +341,10 @@ struct Replayed {
 /// Which entries are in memory after all segments were read. Of the others, only the segment is known.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Keep {
-    /// Those in the last segments. The others are not even decoded.
+    /// The entries in the last segments. Older ones are not even decoded.
     Last,
-    /// Those in the last segments, and all that are not committed.
+    /// The entries in the last segments, and all uncommitted entries.
     Needed,
-    /// All of them.
     All,
 }
 
@@ -354,7 +353,7 @@ fn replay_all(found: &Found, keep: Keep) -> anyhow::Result<Replayed> {
     let mut all = Replayed { mirror: LogCache::default(), group: 0, offset: SEGMENT_BYTES };
     for (i, (sequence, path)) in found.iter().enumerate() {
         let follow = found.len() - 1 - i;
-        // The error may pass, so nobody is told to replace the master.
+        // A read error may be transient, so the message does not advise replacing the master.
         let bytes = std::fs::read(path).with_context(|| format!("read {}", path.display()))?;
         if bytes.starts_with(&MAGIC_V1.to_le_bytes()) {
             anyhow::bail!(

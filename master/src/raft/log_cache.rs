@@ -1,8 +1,7 @@
-//! What a master knows of its Raft log without reading it: the latest entries, and which segments have the
-//! others.
+//! The in-memory part of the Raft log: the latest entries, and an index of the segments that hold older ones.
 //!
-//! The state machine, and followers that are almost up to date, need the latest entries. The others have as
-//! many bytes as the state's Raft snapshot. They are read from disk for followers that are far behind.
+//! The state machine and nearly up-to-date followers need the latest entries. The older ones are about as
+//! large as a Raft snapshot, and are read from disk for followers that are far behind.
 
 use super::{LogId, RaftEntry, Vote};
 use openraft::storage::LogState;
@@ -15,7 +14,7 @@ pub(super) const SEGMENTS_IN_MEMORY: usize = 2;
 /// them.
 const FORGET_AT_ONCE: usize = 4;
 
-/// What is known of a segment.
+/// The index range and size of a segment.
 #[derive(Clone, Copy, Debug)]
 struct SegmentInfo {
     sequence: u64,
@@ -27,7 +26,7 @@ struct SegmentInfo {
     bytes: u64,
 }
 
-/// What is known of a log.
+/// The log's vote, positions, latest entries and segment index.
 #[derive(Default)]
 pub(super) struct LogCache {
     pub vote: Option<Vote>,
@@ -39,9 +38,9 @@ pub(super) struct LogCache {
 
 /// Where to find an entry.
 pub(super) enum Place {
-    /// In memory, with those that follow it; or nowhere.
+    /// The entry and all later ones are in memory, or the entry does not exist.
     Memory,
-    /// In this segment, with those that follow it up to `until`, which is excluded.
+    /// The entries from the requested one up to `until` (exclusive) are in this segment.
     Segment { sequence: u64, until: u64 },
 }
 
@@ -85,7 +84,6 @@ impl LogCache {
         self.entries
     }
 
-    /// A new segment begins.
     pub fn begin_segment(&mut self, sequence: u64) {
         self.segments.push_back(SegmentInfo { sequence, first: u64::MAX, last: 0, bytes: 0 });
     }
@@ -97,7 +95,7 @@ impl LogCache {
         }
     }
 
-    /// These entries are durable in the last segment.
+    /// Records that these entries are durable in the last segment.
     pub fn holds(&mut self, entries: RangeInclusive<u64>) {
         if let Some(last) = self.segments.back_mut() {
             last.first = last.first.min(*entries.start());
@@ -105,7 +103,7 @@ impl LogCache {
         }
     }
 
-    /// It is durable that entries from this index on are removed. So no two segments have the same entry.
+    /// Records a durable truncation from index `first` on, so that no two segments claim the same entry.
     pub fn holds_none_from(&mut self, first: u64) {
         for held in &mut self.segments {
             held.last = held.last.min(first.saturating_sub(1));
@@ -120,7 +118,7 @@ impl LogCache {
         Some(oldest)
     }
 
-    /// Removes some of the entries from memory that are not in the last segments, but none from the last
+    /// Evicts entries of older segments, in proportion to the number just added, but none from the last
     /// committed one on. Entries that are not committed may be truncated, and then the log ends at the
     /// committed one.
     pub fn forget(&mut self, come: usize) {

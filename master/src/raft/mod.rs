@@ -87,7 +87,6 @@ openraft::declare_raft_types!(
 pub type Raft = openraft::Raft<TypeConfig, state_machine::StateMachine>;
 /// A position of the log.
 pub type LogId = openraft::alias::LogIdOf<TypeConfig>;
-/// A vote.
 pub type Vote = openraft::alias::VoteOf<TypeConfig>;
 /// An entry of the log, as openraft has it.
 pub type RaftEntry = openraft::alias::EntryOf<TypeConfig>;
@@ -95,7 +94,6 @@ pub type RaftEntry = openraft::alias::EntryOf<TypeConfig>;
 pub type Membership = openraft::alias::StoredMembershipOf<TypeConfig>;
 /// The description of a Raft snapshot.
 pub type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
-/// A Raft snapshot.
 pub type Snapshot = openraft::alias::SnapshotOf<TypeConfig, Arc<image::Image>>;
 
 /// A new master can become a voter when it lacks at most this many entries.
@@ -109,7 +107,7 @@ pub fn config(time_scale: u64) -> Arc<Config> {
         election_timeout_max: ELECTION_MS_MAX * time_scale,
         heartbeat_interval: RAFT_HEARTBEAT_MS * time_scale,
         install_snapshot_timeout: 60_000,
-        // `compaction.rs` decides when to write one.
+        // `compaction.rs` decides when to write a snapshot.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
         replication_lag_threshold: BEHIND_ENTRIES,
@@ -133,12 +131,12 @@ pub(crate) fn to_bytes<T: Serialize>(value: &T) -> Vec<u8> {
     bincode::serde::encode_to_vec(value, bincode::config::standard()).expect("memory is enough")
 }
 
-/// Decodes such a type. The length is bounded, and trailing bytes are refused.
+/// Decodes the output of `to_bytes`. The length is bounded, and trailing bytes are refused.
 pub(crate) fn from_bytes<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     decode(bytes).filter(|(_, used)| *used == bytes.len()).map(|(value, _)| value)
 }
 
-/// Decodes the first field of something longer: of an entry, its log id.
+/// Decodes only the leading field of a value, such as the log id of an entry.
 pub(crate) fn prefix_from_bytes<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     decode(bytes).map(|(value, _)| value)
 }

@@ -60,7 +60,7 @@ impl Message for RaftReply {
     const KIND: Kind = Kind::RaftReply;
 }
 
-/// Most appends that one follower has not answered yet.
+/// Maximum number of appends in flight to one follower.
 const PIPELINE: usize = 64;
 /// If an append is not answered within this time, the stream of appends ends.
 const APPEND_LIMIT: Duration = Duration::from_millis(1500);
@@ -69,10 +69,10 @@ const APPEND_LIMIT: Duration = Duration::from_millis(1500);
 const COMMIT_HOLD: Duration = Duration::from_millis(5);
 /// How long a follower has to accept a part of a snapshot.
 const SNAPSHOT_LIMIT: Duration = Duration::from_secs(30);
-/// How long it has to install a whole one, which may contain a hundred million files.
+/// Timeout for a follower to install a snapshot, which may contain a hundred million files.
 const INSTALL_LIMIT: Duration = Duration::from_secs(600);
 
-/// When this master sent the messages that others have last acknowledged to it as their leader: they grant no
+/// The send time of the last message that each follower has acknowledged. This is the basis of the leader's lease: a follower grants no
 /// vote for a while after that. openraft's own count takes an answer for an acknowledgement of everything
 /// that was sent before the answer arrived, which is too late by up to one round trip.
 #[derive(Default)]
@@ -87,7 +87,6 @@ pub struct Acknowledged {
 pub struct SinceBoot(Duration);
 
 impl SinceBoot {
-    /// Now.
     pub fn now() -> SinceBoot {
         let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
         SinceBoot(Duration::new(now.tv_sec as u64, now.tv_nsec as u32))
@@ -136,9 +135,9 @@ const REDIAL: Duration = Duration::from_millis(50);
 
 /// Creates connections to other masters.
 pub struct Network {
-    /// The addresses of the others.
+    /// Dials the other masters.
     pub peers: Arc<Peers>,
-    /// What the others have acknowledged.
+    /// The followers' latest acknowledgements, for the leader's lease.
     pub acknowledged: Arc<Acknowledged>,
     /// Which followers get entries a little later.
     pub followers: Arc<Followers>,
@@ -306,7 +305,8 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
                     let last = request.entries.last().map(|e| e.log_id).or(first);
                     let payload = vec![to_bytes(&request).into()];
                     followers.sent(target, now);
-                    // This is asked after the entries were chosen. openraft then connects anew.
+                    // Check the connection only after the entries were chosen. On an error, openraft
+                    // reconnects.
                     let answer = match peers.may_use(target, &conn) {
                         true => conn.send(&RaftCall::Append, 0, payload).await,
                         false => Err(NetError::Closed { addr: conn.addr().into() }),

@@ -2,16 +2,15 @@
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Separates the address from the number of the data directory.
+/// Separates the address from the UUID of the data directory.
 const MARK: char = '#';
 
 /// A member of the group: its address, and its data directory once that is known. Both are one string in the
 /// log, so that entries of earlier builds, which have only the address, can be read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RaftNode {
-    /// Its address.
     pub addr: String,
-    /// The random number of its data directory. Earlier builds cannot read it, so it is recorded only when
+    /// The UUID of the member's data directory. Earlier builds cannot read it, so it is recorded only when
     /// all masters can (`Feature::MasterDirectories`).
     pub directory: Option<u128>,
 }

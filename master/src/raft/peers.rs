@@ -13,27 +13,26 @@ use std::time::Duration;
 /// The address in the configuration is tried as well when the recorded one has not answered within this time.
 const STAGGER: Duration = Duration::from_millis(50);
 
-/// A connection to a master, and what that says of itself.
+/// A connection to a master, with the identity that the master reports.
 type Dialled = Result<(Conn, MasterIdentity), NetError>;
 
 fn wrong_master(addr: &str, why: String) -> Dialled {
     Err(NetError::Refused { addr: addr.into(), refusal: Refusal::new(Code::WrongMaster, why) })
 }
 
-/// The other masters.
+/// Addresses and connection state of the other masters.
 pub struct Peers {
     introduction: Introduction,
-    /// Their addresses in this master's configuration, in case all masters have moved at the same time.
+    /// The peers' addresses in this master's configuration, in case all masters have moved at the same time.
     configured: BTreeMap<u64, String>,
     recorded: Mutex<BTreeMap<u64, RaftNode>>,
-    /// Those that spoke TLS on their latest connection. Raft uses no earlier one to them without it.
+    /// Peers whose latest connection used TLS. Raft no longer uses older plain connections to them.
     secured: Mutex<BTreeSet<u64>>,
-    /// The last problem that was logged for each.
+    /// The last connection error logged for each peer.
     problems: Mutex<BTreeMap<u64, String>>,
 }
 
 impl Peers {
-    /// For this master, with the addresses in its configuration.
     pub fn new(
         own: u64,
         cluster: ClusterId,
@@ -46,7 +45,7 @@ impl Peers {
         Peers { introduction, configured, recorded, secured, problems }
     }
 
-    /// Stores what the group has recorded of a member.
+    /// Stores a member's address and directory from the Raft membership.
     pub fn record(&self, id: u64, node: &RaftNode) {
         let mut recorded = self.recorded.lock().expect("never poisoned");
         if recorded.get(&id) != Some(node) {

@@ -25,7 +25,6 @@ pub(super) const TRUNCATE: u8 = 3;
 pub(super) const PURGE: u8 = 4;
 pub(super) const COMMITTED: u8 = 5;
 
-/// The path of a segment.
 pub(super) fn path(dir: &Path, sequence: u64) -> PathBuf {
     dir.join(format!("{sequence:012}.log"))
 }
@@ -48,7 +47,6 @@ pub(super) fn damaged(path: &Path, why: &str) -> String {
 /// What to read of a segment's entries.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum What {
-    /// The entries themselves.
     Entries,
     /// Only their indexes. Most entries of a long log are not decoded when it is opened.
     Places,

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 
-/// Most old segments that are kept for reuse.
+/// Maximum number of old segments that are kept for reuse.
 const KEPT_MAX: usize = 4;
 
 /// The prepared segments of one log.
@@ -24,7 +24,6 @@ pub(super) struct SegmentPool {
 }
 
 impl SegmentPool {
-    /// For the log in this directory, without any segments yet.
     pub fn open(dir: &Path, room: Arc<DiskSpace>) -> io::Result<Arc<SegmentPool>> {
         let (wanted, wants) = mpsc::sync_channel(1);
         let stock =
@@ -92,7 +91,7 @@ impl SegmentPool {
         static NUMBER: AtomicU64 = AtomicU64::new(0);
         let path = self.dir.join(format!("new-{}.spare", NUMBER.fetch_add(1, Ordering::Relaxed)));
         if let Err(error) = self.room.has(SEGMENT_BYTES).and_then(|()| zero(&path)) {
-            // An incomplete segment would take space from others.
+            // Do not waste space on an incomplete segment.
             let _ = std::fs::remove_file(&path);
             return Err(error);
         }

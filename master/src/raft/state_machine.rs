@@ -63,7 +63,6 @@ impl StateMachine {
         self.position.applied
     }
 
-    /// The images, for those that are received.
     pub fn images(&self) -> Arc<Images> {
         self.images.clone()
     }
@@ -96,7 +95,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             let (entry, responder) = next?;
             if responder.is_none() && !began {
                 // This master is a follower. The leader waits until the entry is written, not until it is
-                // applied: let that answer go first.
+                // applied: yield, so that the append's reply is sent first.
                 tokio::task::yield_now().await;
             }
             began = true;
@@ -136,7 +135,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             *self.last.lock().expect("never poisoned") = last;
         }
         if answered {
-            // Let the answers to clients go first. Nobody waits for what follows.
+            // Yield, so that the replies to clients are sent before less urgent work.
             tokio::task::yield_now().await;
         }
         Ok(())
@@ -187,15 +186,15 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
         let mut state = Box::new(std::mem::take(&mut self.state));
         loop {
             let (images, header) = (self.images.clone(), meta.clone());
-            // That thread also frees the clone, which may be the last user of much memory.
+            // The background thread also frees the clone, which may be the last user of much memory.
             let made = apart(move || match images.make(&header, &state) {
                 Err(error) if disk_space::is_full(&error) => Err(state),
                 made => Ok(made),
             });
             match made.await? {
                 Ok(made) => return made,
-                // Without an image, only the log stays longer, and the leader refuses changes that make it
-                // grow.
+                // A full disk is not fatal: the log is not purged meanwhile, and the leader refuses changes
+                // that grow the state.
                 Err(again) => {
                     self.room.image_is_short();
                     tokio::time::sleep(ROOM_AGAIN).await;
@@ -216,7 +215,7 @@ fn lets_go_of_much(entry: &LogCommand) -> bool {
 /// should wait.
 fn let_go(state: Metadata) {
     let state = Box::new(state);
-    // If no thread can be started, it is freed here.
+    // If no thread can be started, the state is freed here.
     let _ = std::thread::Builder::new().name("let-go".into()).spawn(move || {
         be_nice();
         drop(state);

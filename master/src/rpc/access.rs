@@ -1,4 +1,4 @@
-//! Judges what each caller may do, and answers requests about certificates.
+//! Authorizes callers, and answers requests about certificates.
 
 use super::Rpc;
 use super::caches::{self, ForCache};
@@ -22,17 +22,16 @@ use std::time::{Duration, Instant};
 
 /// How often to check whether all stores know of a change.
 const LOOK_AGAIN: Duration = Duration::from_millis(10);
-/// Most members that a refusal names.
+/// Maximum number of members named in a refusal.
 const NAMED_MAX: usize = 5;
 
-/// Whether a master asks for itself.
+/// Whether the caller is the master `id`.
 fn is_itself(caller: &PeerIdentity, id: u64) -> bool {
     matches!(caller, PeerIdentity::Member { who: Principal::Master(own), .. } if *own == id)
 }
 
 impl Rpc {
-    /// Whether a caller may replicate the log to this master. This master may have been away, so it cannot
-    /// demand to know the caller; it refuses only one that was removed, or whose `authority` is not trusted any more:
+    /// Whether a caller may replicate the log to this master. This master's state may be stale, so it accepts unknown masters; it refuses only one that was removed, or whose `authority` is not trusted any more:
     /// the connection may be from before the end of a rotation.
     pub(super) fn may_replicate(&self, caller: &PeerIdentity, authority: Option<PublicKey>) -> bool {
         match caller {
@@ -48,8 +47,8 @@ impl Rpc {
         }
     }
 
-    /// Checks that a caller may do what it asks for. Only the leading master can judge that: the others may
-    /// not have heard of a new member, or of a removal. Returns the limits of a client that is limited to a
+    /// Checks that a caller has the permission `need`. Only the leader can decide that: followers may not
+    /// have applied an admission or removal yet. Returns the limits of a client that is limited to a
     /// directory.
     pub(super) async fn authorize(&self, caller: &PeerIdentity, need: Need) -> Served<Option<Limits>> {
         match caller {
@@ -57,7 +56,8 @@ impl Rpc {
             PeerIdentity::Open if !self.master.credentials.accept_plain() => {
                 return deny(Code::UnknownVersion, "this cluster needs a credential file");
             }
-            // In the state of an open cluster there is no authority. Any master says who it is.
+            // The local state suffices: an open cluster has no authority, and any master may report its own
+            // identity.
             PeerIdentity::Open if self.master.credentials.get().is_none() || need == Need::Certificate => {
                 self.leader.state().access().permits(caller, need, 0)?;
                 return Ok(None);
@@ -74,7 +74,8 @@ impl Rpc {
             PeerIdentity::Open | PeerIdentity::Stranger | PeerIdentity::Member { .. } => {}
         }
         self.leader.ensure_linearizable().await?;
-        // This locks the state, too. A second lock of this thread could wait for ever behind one that writes.
+        // `stamp_ns` locks the state, so call it first: a nested read lock could deadlock behind a waiting
+        // writer.
         let now = self.leader.stamp_ns();
         let state = self.leader.state();
         // Masters of an open cluster get certificates before the state knows any.
@@ -87,7 +88,7 @@ impl Rpc {
         Ok(state.limits(caller))
     }
 
-    /// Judges a member again after its request has waited: it may have been removed meanwhile.
+    /// Authorizes a member again after its request has waited: it may have been removed meanwhile.
     pub(super) fn permits_still(&self, caller: &PeerIdentity, need: Need) -> Result<(), Refusal> {
         let now = self.leader.stamp_ns();
         let state = self.leader.state();
@@ -99,7 +100,8 @@ impl Rpc {
         }
     }
 
-    /// Refuses a change under one id too many: the masters remember each of them.
+    /// Refuses a mutation if the caller's certificate has used too many client ids, since the masters store
+    /// each id.
     fn limit_ids(&self, caller: &PeerIdentity, request: &MasterRequest) -> Result<(), Refusal> {
         let (PeerIdentity::Member { who, .. }, MasterRequest::Mutate { request, mutation, .. }) =
             (caller, request)
@@ -115,7 +117,7 @@ impl Rpc {
         require(may, Code::Busy, format_args!("{who} has changed files under too many ids within an hour"))
     }
 
-    /// Answers a client, if it may ask for this.
+    /// Authorizes a client's request and dispatches it.
     pub(super) async fn client_of(
         &self,
         connected: &Connected,
@@ -161,7 +163,7 @@ impl Rpc {
             return refusal(refused);
         }
         steps.permitted();
-        // `mutate` looks for flaws first.
+        // `mutate` checks the version itself, after validating the mutation.
         if answerer != Answerer::Log
             && let Err(denied) = self.before_known(rules).await
         {
@@ -169,8 +171,9 @@ impl Rpc {
         }
         let event =
             if is_event { Box::pin(self.begin_event(connected, &request)).await.map(Box::new) } else { None };
-        // The answer to a repeated change is old, and after `PrimarySilent` the masters may wait until they
-        // have replaced the primary: by then, the chunk may belong to others.
+        // Only these replies are authorized against the state that they were read from. A retried mutation
+        // gets a stored reply, and `PrimarySilent` may wait for a new primary: by then the chunk may be
+        // outside the client's directory.
         let is_judged_with_answer = matches!(answerer, Answerer::Names | Answerer::State);
         let reply = match request {
             MasterRequest::Access(request) => self.access(&caller, request).await,
@@ -182,7 +185,7 @@ impl Rpc {
             MasterRequest::Stop { who, wish } => Box::pin(self.stop(connected, who, wish)).await,
             MasterRequest::Cache(request) => self.cache(by.as_ref(), request).await,
             MasterRequest::Activity(activity) => {
-                // A client tells the leader, whichever master it asks first.
+                // The empty query redirects the client to the leader, which collects the activity reports.
                 let done = self.query(|_| Ok(MasterReply::Done)).await;
                 done.inspect(|_| connected.on_activity(activity, Instant::now()))
             }
@@ -206,11 +209,12 @@ impl Rpc {
         }
     }
 
-    /// Judges what a limited client asks for, before anything begins: a claim recalls the locks of others, and a
-    /// change takes space in the log. Queries and changes are judged again by the state that they read or change.
+    /// Checks a limited client's request before it has side effects, such as recalling locks or using log
+    /// space. Queries and mutations are checked again against the state that they read or change.
     fn judge(&self, by: &Limits, request: &MasterRequest) -> Result<(), Refusal> {
         let state = self.leader.state();
-        // A repeated change may not be possible any more, but it has an answer. A claim recalls locks before that.
+        // A retry gets its stored reply even if the mutation is no longer allowed. A claim is always checked,
+        // since it recalls locks first.
         let is_answered = match request {
             MasterRequest::Mutate { mutation: Mutation::Claim { .. }, .. } => false,
             MasterRequest::Mutate { request, .. } => state.is_answered(*request),
@@ -228,7 +232,7 @@ impl Rpc {
                     let now = self.leader.stamp_ns();
                     let known = self.leader.state().access().may_join(&token, &applicant, now)?;
                     match known {
-                        // It repeats its request, because it has not received the answer.
+                        // The applicant is retrying because the reply was lost.
                         Some(who) => self.certificate(who).await,
                         None => self.admit(applicant, Some(token)).await,
                     }
@@ -314,7 +318,7 @@ impl Rpc {
         }
     }
 
-    /// The same for a change that is complete only when all stores know it.
+    /// Like `change_access`, but also waits until all stores have the new access list.
     async fn change_access_of_stores(&self, command: AccessCommand) -> Served {
         match self.change_access(command).await? {
             MasterReply::Done => self.wait_until_stores_know_access().await,
@@ -323,7 +327,7 @@ impl Rpc {
     }
 
     async fn admit(&self, applicant: Applicant, token: Option<[u8; 32]>) -> Served {
-        // A master that got no certificate would count as one all the same.
+        // Check first: an admitted master counts as a member even if no certificate can be signed for it.
         if let Role::Master { .. } = applicant.role {
             self.leader.state().access().may_certify_masters()?;
         }
@@ -332,7 +336,7 @@ impl Rpc {
 
     /// Gives a member its number and signs its certificate.
     async fn certify(&self, command: AccessCommand) -> Served {
-        // Also before the change: a member that gets no certificate would occupy its name.
+        // Wait before the admission, too: a member that then got no certificate would still occupy its name.
         self.acceptance.wait(&self.master).await?;
         match self.change_access(command).await? {
             MasterReply::Access(AccessReply::Certificate { who, .. }) => self.certificate(who).await,
@@ -351,7 +355,7 @@ impl Rpc {
         self.change_access_of_stores(AccessCommand::Remove { who }).await
     }
 
-    /// Waits until all stores with a lease serve callers by the present list. A store that does not answer
+    /// Waits until all stores with a lease enforce the current access list. A store that does not answer
     /// loses its lease, and serves nobody until it has the list.
     pub(super) async fn wait_until_stores_know_access(&self) -> Served {
         let version = self.leader.state().access().version();
@@ -377,8 +381,7 @@ impl Rpc {
         }
     }
 
-    /// Signs a certificate for the key that the masters know for a member. It is of the latest authority,
-    /// also for a new master: the rotation may end before that one has the state and can sign for itself.
+    /// Signs a certificate for the key that the masters know for a member. The latest authority signs, even for a new master: the rotation may end before that master has the state and can sign for itself.
     async fn certificate(&self, who: Principal) -> Served {
         self.acceptance.wait(&self.master).await?;
         let state = self.leader.state();
@@ -416,7 +419,7 @@ impl Rpc {
         self.change_access(AccessCommand::Rotate { authority }).await
     }
 
-    /// Ends trust in the earlier authority. A master that has not heard of the latest one could not verify the
+    /// Ends trust in the earlier authority. A master that lacks the latest authority could not verify the
     /// others afterwards, one without a new key would leave the cluster to whoever has the old one, and chunkservers
     /// and clients without a certificate of the latest authority lose their access.
     async fn finish_rotation(&self, anyway: bool) -> Served {
@@ -429,7 +432,7 @@ impl Rpc {
         loop {
             let has_no_key = |id: &&u64| self.leader.state().access().is_outdated(Principal::Master(**id));
             let Some(id) = group.all.keys().find(has_no_key) else { break };
-            // They replace their keys within a few seconds.
+            // Masters replace their keys within a few seconds.
             if began.elapsed() > Duration::from_millis(2 * SESSION_MS) {
                 let why = format!("master {id} has not replaced its private key yet; its log says why");
                 return deny(Code::MastersUnchanged, why);

@@ -1,4 +1,4 @@
-//! Questions of administrators: health, drains, and details of chunks and stores.
+//! Administrative queries: health, drains, and details of chunks and stores.
 
 use super::Rpc;
 use super::denied::Served;
@@ -9,9 +9,8 @@ use master_core::planner::{Planner, StoreView};
 use master_core::{Answer, Metadata, erasure_report};
 
 impl Rpc {
-    /// Asks a question that takes long, because it examines all replica sets or searches whole directories
-    /// for paths. So another thread answers it by a clone of the state, which takes no time to make. It also
-    /// gets the log's time.
+    /// Runs a slow query, such as a scan of all replica sets, on another thread with a copy-on-write clone of
+    /// the state. The callback also gets the log's time.
     pub(super) async fn query_clone<T: Send + 'static>(
         &self,
         ask: impl FnOnce(&Metadata, u64) -> Answer<T> + Send + 'static,
@@ -40,7 +39,7 @@ impl Rpc {
         Ok(MasterReply::Explained(report))
     }
 
-    /// The erasure policy of a path, and what is coded or waits for that.
+    /// The erasure policy of a path, with totals of coded chunks and of chunks that wait for conversion.
     pub(super) async fn erasure(&self, path: &[u8]) -> Served {
         let report = self.query(|state| erasure_report(state, path)).await?;
         let waiting = self.leader.waiting_for_strips.lock().expect("never poisoned").clone();

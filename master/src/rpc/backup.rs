@@ -19,7 +19,7 @@ use tokio::sync::mpsc;
 const PIECE_BYTES: usize = 512 * 1024;
 /// Pieces that are encoded in advance.
 const PIECES: usize = 2;
-/// Most backups that are sent at the same time.
+/// Maximum number of concurrent backups.
 const BACKUPS_MAX: usize = 4;
 /// A backup is dropped if its client has not asked for anything for this long.
 const IDLE: Duration = Duration::from_secs(60);
@@ -27,7 +27,7 @@ const IDLE: Duration = Duration::from_secs(60);
 /// A backup that is being sent to a client.
 struct Sending {
     pieces: mpsc::Receiver<Vec<u8>>,
-    /// The last piece that was sent, after its offset. It is kept because the answer may have been lost.
+    /// The last piece sent, kept for a retry after a lost reply.
     last: (u64, Vec<u8>),
 }
 
@@ -109,7 +109,7 @@ fn begin((description, state): (Description, Metadata)) -> std::io::Result<Arc<t
                 }
             })
         });
-        // If the client has left, nobody needs to know.
+        // Sending fails only if the client has gone away.
         let _ = sent.and_then(|()| out.blocking_send(piece));
     })?;
     Ok(Arc::new(tokio::sync::Mutex::new(Sending { pieces, last: (0, vec![]) })))

@@ -1,5 +1,5 @@
-//! Caches of names in mounts: grants leases, tells mounts what to drop, and has changes wait until that is done.
-//! `master_core::leader::CacheLeases` decides.
+//! The mounts' name caches: grants leases, sends invalidations, and delays mutations until these are
+//! acknowledged. `master_core::leader::CacheLeases` decides.
 
 use super::Rpc;
 use super::denied::Served;
@@ -14,13 +14,13 @@ use master_core::leader::{Author, CacheLeases};
 use master_core::{CachedPlace, Command, Limits, Metadata};
 use std::time::{Duration, Instant};
 
-/// How often a change that waits for mounts looks again, at least.
+/// Longest interval between checks while a mutation waits for invalidations.
 const LOOK_AGAIN: Duration = Duration::from_millis(5);
-/// Longest wait of a change. Leases are over before that, so it waits for an earlier change, and there is no majority. Then
-/// the client repeats its request.
+/// Timeout for invalidations. Cache leases expire sooner, so it is reached only if an earlier mutation is
+/// stuck without a quorum. The client then retries.
 const WAIT: Duration = Duration::from_secs(1);
 
-/// What a mount gets for its cache, together with an answer.
+/// The caching information that accompanies a reply to a mount.
 pub(super) struct ForCache {
     by: Author,
     read_ns: u64,
@@ -34,7 +34,7 @@ impl ForCache {
         ForCache { by, read_ns: 0, may: MayCache::default(), seen: None }
     }
 
-    /// Reads an answer about names, and registers what the mount may cache of it. No change comes between.
+    /// Runs a lookup, and atomically registers which of its results the mount may cache.
     pub fn read<T>(
         &mut self,
         (state, leases, now): (&Metadata, &mut CacheLeases, Time),
@@ -57,10 +57,10 @@ impl ForCache {
         read(state)
     }
 
-    /// Adds this to the answer.
+    /// Wraps `reply` in a `CachedReply`.
     pub fn with(self, reply: MasterReply) -> MasterReply {
         match &reply {
-            // The mount asks again, or another master.
+            // Left unwrapped, so that the mount retries, possibly at another master.
             MasterReply::Refused { code, .. } if code.is_of_no_leader() => reply,
             _ => MasterReply::Cached(CachedReply {
                 reply: common::wire::encode(&reply),
@@ -72,11 +72,11 @@ impl ForCache {
     }
 }
 
-/// A change whose names no other mount has in its cache.
+/// Proof that all other mounts have invalidated the entries that a mutation affects.
 pub(super) struct Dropped {
     pub term: u64,
     pub mark: CacheMark,
-    /// What it concerns. `None` if it was carried out before.
+    /// The affected cache entries. `None` for a retry of a mutation that is already applied.
     pub places: Option<Vec<CachedPlace>>,
 }
 
@@ -96,7 +96,7 @@ impl Rpc {
         reply.map(MasterReply::Cache).ok_or_else(|| self.leader.elsewhere().into())
     }
 
-    /// Waits until there is something to drop. `None` if this master does not lead any more.
+    /// Long-polls for a mount's invalidations. `None` if this master does not lead any more.
     async fn poll_cache(&self, arrived: Time, poll: CachePoll) -> Option<CacheReply> {
         let until = tokio::time::Instant::now() + Duration::from_millis(CACHE_POLL_MS);
         if self.leader.decide(|leadership, _, now| leadership.caches.on_poll(now, &poll)) {
@@ -119,8 +119,8 @@ impl Rpc {
         reply
     }
 
-    /// Has mounts drop what a change concerns, and waits until they have, or their leases are over. `places` returns
-    /// `None` if the change was carried out before.
+    /// Asks mounts to invalidate the entries that a change affects, and waits for their acknowledgements or
+    /// the expiry of their leases. `places` returns `None` if the change is already applied.
     pub(super) async fn drop_from_caches(
         &self,
         by: Option<&ForCache>,
@@ -163,7 +163,7 @@ impl Rpc {
         }
     }
 
-    /// Reads what is there after a change, for the cache of its author.
+    /// Reads the affected entries after a mutation, so that the mount that sent it can update its cache.
     pub(super) fn see_change(&self, cache: &mut ForCache, term: u64, places: Option<Vec<CachedPlace>>) {
         self.leader.decide(|leadership, state, now| {
             cache.read_ns = state.clock_ns();

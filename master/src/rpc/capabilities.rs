@@ -1,5 +1,5 @@
 //! Capabilities for clients that are limited to a directory: the leading master adds one for each replica of the
-//! chunks that it names to them, and each store hears the keys by which it checks them.
+//! chunks in a reply, and each store receives the keys to verify them.
 
 use super::Rpc;
 use super::denied::{Served, deny};
@@ -15,18 +15,18 @@ use common_net::StoreKey;
 use master_core::{Access, Limits, Metadata};
 use std::time::{Duration, Instant};
 
-/// How often to check whether everything knows limited clients.
+/// How often to check whether all masters and stores support limited clients.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
-/// The list of callers for a store, with its keys for capabilities.
+/// The access list for a store, with its keys for capabilities.
 pub(super) fn list_for(access: &Access, store: StoreId) -> AccessList {
     let keys = access.secrets().iter();
     let keys = keys.map(|(number, _, secret)| (*number, StoreKey::of(secret, store).secret()));
     AccessList { keys: keys.collect(), ..access.list_for_stores() }
 }
 
-/// The chunks that an answer names. This match has no wildcard, so that a new answer must be judged before it
-/// compiles.
+/// The chunks that a reply mentions. The match has no wildcard, so that each new kind of reply has to be
+/// classified.
 fn configs(reply: &MasterReply) -> Vec<&ChunkConfig> {
     match reply {
         MasterReply::AttrAndChunk { attr: _, chunk } => chunk.iter().map(|chunk| &chunk.config).collect(),
@@ -99,14 +99,14 @@ fn configs(reply: &MasterReply) -> Vec<&ChunkConfig> {
         | MasterReply::Erasure(_)
         | MasterReply::SlowRequests(_)
         | MasterReply::Cache(_)
-        // The answer in it is judged before.
+        // The inner reply gets its capabilities before it is wrapped.
         | MasterReply::Cached(_)
         | MasterReply::Remaining(_) => vec![],
     }
 }
 
 /// Adds capabilities to an answer that names chunks. The client may write to those that belong to a present file
-/// within its directory. It may read the others if the request was judged with the answer: a snapshot shows them.
+/// within its directory. It may read the others, which belong to snapshots, if authorization and reply used the same state.
 pub(super) fn with_capabilities(
     state: &Metadata,
     by: &Limits,

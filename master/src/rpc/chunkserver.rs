@@ -56,7 +56,7 @@ impl Rpc {
         let may = server.map_or(Ok(()), |server| self.leader.state().may_store(server, &request));
         match (may, &request) {
             (Ok(()), _) => self.store(request, received, server).await.unwrap_or_else(|reply| reply),
-            // The store registers again, and hears whose it is.
+            // `Lapsed` makes the store register again, and that reply names the chunkserver that owns it.
             (
                 Err(why),
                 StoreRequest::Heartbeat(_)
@@ -74,7 +74,7 @@ impl Rpc {
                 if register.rack.is_empty() || register.rack.len() > 255 {
                     return Err(refused(Refusal::new(Code::BadArgument, "rack: 1-255 bytes")));
                 }
-                // The first stores of a cluster are no news.
+                // Stores that are added before the first chunk exists cause no event.
                 let is_added = {
                     let state = self.leader.state();
                     state.stores().by_uuid(register.uuid).is_none() && state.next_chunk() > ChunkHandle(1)
@@ -208,8 +208,8 @@ impl Rpc {
         })
     }
 
-    /// Answers a store as it was decided. A decision that depends on what this leader knows is valid only in its
-    /// `term`.
+    /// Replies or proposes according to `decision`. A decision based on the leader's volatile state is valid
+    /// only in `term`.
     async fn carry_out(&self, decision: Decision, term: Option<u64>) -> StoreReply {
         match decision {
             Decision::Answer(reply) => self.with_wait(reply),
@@ -218,7 +218,7 @@ impl Rpc {
         }
     }
 
-    /// Decides a request by the state and by what this leader knows, and carries the decision out.
+    /// Decides a request from the replicated and the leader's volatile state, and executes the decision.
     async fn decide(
         &self,
         decide: impl FnOnce(&mut Leadership, &Metadata, Time) -> Answer<Decision>,
@@ -269,7 +269,7 @@ impl Rpc {
                 _ => StoreReply::Refused { refusal, leader },
             });
         }
-        // The lease does not end while the masters take long to answer.
+        // Record the heartbeat first, so that the lease does not expire during a slow quorum round.
         self.leader.on_heartbeat(store, session, received);
         self.leader.ensure_linearizable().await.map_err(not_serving)?;
         let renewed = self.leader.renew(heartbeat, received).ok_or(StoreReply::Lapsed)?;
@@ -346,7 +346,8 @@ impl Rpc {
         })
     }
 
-    /// The parent of a chunkserver has seen it exit. `place` is its machine's boot id, and its directory's device and inode.
+    /// Ends the lease of a store whose parent process saw it exit. If given, the machine's boot id and the
+    /// directory's device and inode must match the registration.
     async fn exited(&self, uuid: u128, incarnation: u64, place: Option<(u128, (u64, u64))>) -> Outcome {
         let found = self.read(|state| {
             let found = state.stores().by_uuid(uuid).filter(|(_, s)| s.register.incarnation == incarnation);

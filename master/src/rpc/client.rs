@@ -32,7 +32,7 @@ const SETTLED: Duration = Duration::from_secs(4);
 /// Space that stores have freed is counted after this time at the latest.
 const ROOM_TOLD: Duration = Duration::from_secs(2);
 
-/// A `MasterRequest::Mutate`, and the event that it is.
+/// The fields of a `MasterRequest::Mutate`, with its audit event, if any.
 pub(super) struct Change<'a> {
     pub request: RequestId,
     pub lowest: u64,
@@ -63,8 +63,7 @@ impl Rpc {
         if !grows && self.master.disk_space.log_left() >= LOG_KEPT_BYTES {
             return Ok(());
         }
-        // An earlier attempt of this client may still be carried out. Then it must not hear that the change
-        // was refused.
+        // An earlier attempt may still be applied, so a final refusal must wait until that is impossible.
         let is_settled = short_for.min(self.leader.led_for()) >= SETTLED;
         require(is_settled, Code::Unavailable, "the disk is full; another master may lead")?;
         self.leader.ensure_linearizable().await?;
@@ -72,8 +71,7 @@ impl Rpc {
         Ok(require(is_answered, Code::MasterFull, format_args!("master {}", self.master.id))?)
     }
 
-    /// Answers a request that is no `Mutate`. `by` is set if it is limited to a directory, `asker` tells which delegations are its own, and `cache`
-    /// is set for a mount that caches names.
+    /// Handles a client's request other than `Mutate`.
     pub(super) async fn client(
         &self,
         caller: &PeerIdentity,
@@ -193,8 +191,8 @@ impl Rpc {
         }
     }
 
-    /// Carries out a change. That of a limited client is judged once more when the log entry is applied, because
-    /// a rename may come before it.
+    /// Executes a mutation. A limited client's permissions are checked again when the log entry is applied,
+    /// because a rename may precede it.
     pub(super) async fn mutate(
         &self,
         caller: &PeerIdentity,
@@ -231,7 +229,7 @@ impl Rpc {
         }
     }
 
-    /// Refuses a change that not all masters can read in their log. Only the leader knows that: a new master
+    /// Refuses a request that needs a later state machine version than the cluster's. Only the leader knows that: a new master
     /// has an empty state, and the client would take its refusal for final while the leader carries out the
     /// change.
     pub(super) async fn before_known(&self, rules: u16) -> Served<()> {
@@ -267,7 +265,7 @@ impl Rpc {
         Ok(MasterReply::Snapshots(taken))
     }
 
-    /// Waits for something that the heartbeats of the stores bring about.
+    /// Waits until `is_done` holds, a condition that the stores' heartbeats will fulfil.
     pub(super) async fn wait_for_stores(
         &self,
         why_not: &str,

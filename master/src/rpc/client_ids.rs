@@ -1,4 +1,4 @@
-//! Limits under how many ids the clients with one certificate are remembered. Each process has ids of its own, and the
+//! Limits the number of client ids per certificate. Each process has ids of its own, and the
 //! masters remember an id for an hour, unless it ends before.
 
 use common::{ClientId, Principal};
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 /// Maximum number of ids of one certificate.
 const IDS_MAX: usize = 8192;
-/// How often to look which ids of a certificate are forgotten, at most.
+/// Minimum interval between scans for a certificate's expired ids.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
 /// The ids that each member has used since this master leads.

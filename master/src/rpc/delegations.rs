@@ -49,7 +49,8 @@ impl Rpc {
         }
     }
 
-    /// A lookup without a cache can be that of an earlier mount, which opens a file. Later builds undo the shift.
+    /// An uncached lookup may be an `open` by a mount of an earlier build, which needs
+    /// `Attr::shift_if_overwritten`. Later builds undo the shift.
     fn for_earlier_mounts(&self, mut reply: MasterReply) -> MasterReply {
         if let MasterReply::AttrAndChunk { attr, .. } = &mut reply {
             attr.shift_if_overwritten(|| self.shifts.fetch_add(1, Ordering::Relaxed));
@@ -57,8 +58,8 @@ impl Rpc {
         reply
     }
 
-    /// Writes a change to the log as soon as no delegation of another client prevents it, and no other mount has in its cache
-    /// what it concerns. The first is judged again when the entry is applied.
+    /// Proposes a mutation once conflicting delegations are returned and other mounts have invalidated the
+    /// affected entries. Delegations are checked again when the entry is applied.
     pub(super) async fn propose_without_conflict(
         &self,
         caller: &PeerIdentity,
@@ -113,7 +114,8 @@ impl Rpc {
         }
     }
 
-    /// What a client has to return. This request also shows that the client is alive.
+    /// Long-polls for the directory delegations that a client must return. The poll also renews the client's
+    /// lease.
     pub(super) async fn delegation_recalls(&self, holder: ClientId) -> Served {
         let heard = Instant::now();
         let until = tokio::time::Instant::now() + Duration::from_millis(LOCK_WAIT_MS);
@@ -125,7 +127,7 @@ impl Rpc {
     }
 }
 
-/// The client that returns directories by a change, or may.
+/// The client that may be returning directory delegations with this mutation.
 pub(super) fn returns_directories(mutation: &Mutation) -> Option<ClientId> {
     match mutation {
         Mutation::Delegation(
@@ -137,7 +139,7 @@ pub(super) fn returns_directories(mutation: &Mutation) -> Option<ClientId> {
     }
 }
 
-/// Clients of every build repeat the request.
+/// Refuses with `Unavailable`, which clients of every build retry.
 fn still_delegated(conflict: &DelegationConflict) -> MasterReply {
     let why = format!("another client has not returned {} yet", conflict.directory);
     MasterReply::refused(Code::Unavailable, why)

@@ -1,4 +1,4 @@
-//! Requests as events: who has changed settings or destroyed history, and who was refused.
+//! Audit events for requests: who has changed settings or destroyed history, and who was refused.
 
 use super::Rpc;
 use super::denied::Served;
@@ -13,17 +13,17 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-/// Refusals of one caller are events at most this often.
+/// Minimum interval between two refusal events for one caller.
 const REFUSED_EVERY: Duration = Duration::from_secs(10);
-/// Callers whose refusals are told apart. With more, there is one event for all others in this time.
+/// Maximum number of callers that are rate-limited separately. All further callers share one limit.
 const REFUSED_MAX: usize = 64;
 
-/// When the last refusal of each member was an event. All callers without a certificate count as one.
+/// The time of each member's last refusal event. All callers without a certificate count as one.
 #[derive(Default)]
 pub(super) struct RecentRefusals(Mutex<BTreeMap<Option<Principal>, Instant>>);
 
 impl RecentRefusals {
-    /// Whether a refusal of this caller is an event now.
+    /// Whether the rate limit allows a refusal event for this caller now.
     fn admit(&self, caller: &PeerIdentity, now: Instant) -> bool {
         let mut recent = self.0.lock().expect("never poisoned");
         recent.retain(|_, at| now < *at + REFUSED_EVERY);
@@ -45,14 +45,14 @@ impl RecentRefusals {
 pub(super) struct PendingEvent {
     note: Note,
     path: Option<Vec<u8>>,
-    /// Whether the entry of the change records the event. Otherwise an entry of its own follows.
+    /// Whether the event is part of the mutation's log entry. Otherwise it gets a separate entry afterwards.
     is_in_change: bool,
-    /// The number of the last event before.
+    /// The number of the latest event when the request began.
     before: u64,
 }
 
 impl PendingEvent {
-    /// The entry for a change.
+    /// Wraps `change` with the event, if both go into one log entry.
     pub fn with(&self, change: Command) -> Command {
         let (note, path) = (self.note.clone(), self.path.clone());
         match self.is_in_change {
@@ -72,7 +72,8 @@ impl Rpc {
         note.by(&actor, &caller.host())
     }
 
-    /// The event that a request will be, if any. If this master will not lead afterwards, it is recorded now.
+    /// Prepares a request's audit event, if any. If the request ends this master's leadership, records the
+    /// event at once.
     pub(super) async fn begin_event(
         &self,
         caller: &Connected,
@@ -100,7 +101,7 @@ impl Rpc {
     /// Completes the event of a request that has got this reply.
     pub(super) async fn end_event(&self, caller: &Connected, event: PendingEvent, reply: &MasterReply) {
         match reply {
-            // A join token is judged only now.
+            // A bad join token passes `authorize`, and shows up only as this refusal.
             MasterReply::Refused { code, about, .. } => {
                 self.on_refusal(caller, None, &Refusal { code: *code, about: about.clone() })
             }
@@ -115,7 +116,7 @@ impl Rpc {
         }
     }
 
-    /// Records a refusal if the caller lacks a right. Questions that any client tries are left out: commands show more to
+    /// Records a refusal if the caller lacks a right. Routine probes are left out: commands show more to
     /// administrators than to others, and a host that joins looks for the leader before it has a certificate.
     pub(super) fn on_refusal(&self, caller: &Connected, request: Option<&MasterRequest>, why: &Refusal) {
         let is_tried = |request| {

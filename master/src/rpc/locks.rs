@@ -1,5 +1,5 @@
-//! Lock delegations ("claims"). Claims are changes of the state like all others. Clients that wait for one
-//! wait here, and other clients are told here what they have to return.
+//! Lock delegations ("claims"). Claims are ordinary mutations; this module has the long polls for a free
+//! range and for recalls.
 
 use super::Rpc;
 use super::denied::{Served, deny};
@@ -9,7 +9,7 @@ use common::{ClientId, Code, LockRange, Lockable};
 use master_core::leader::{RangeState, WantedRange};
 use std::time::{Duration, Instant};
 
-/// Longest time that a request waits for something to report.
+/// Timeout of a long poll.
 const WAIT: Duration = Duration::from_millis(LOCK_WAIT_MS);
 
 /// What a mutation changes about claims.
@@ -73,8 +73,8 @@ impl Rpc {
         Ok(())
     }
 
-    /// Determines whether a client can claim a range now. If another one has it without need, that one is asked to
-    /// return it.
+    /// Checks whether a client can claim a range now. Recalls the range if another client holds an unused
+    /// delegation of it.
     async fn look(&self, of: Lockable, wanted: &WantedRange) -> Served<RangeState> {
         self.leader.ensure_linearizable().await?;
         let state = self.leader.state();
@@ -101,7 +101,8 @@ impl Rpc {
         }
     }
 
-    /// The files of which a client has to return something. This request also shows that the client is alive.
+    /// Long-polls for the files whose lock delegations a client must return. The poll also renews the
+    /// client's lease.
     pub(super) async fn recalls(&self, holder: ClientId) -> Served {
         let heard = Instant::now();
         self.query(|state| state.locks().require_holder(holder)).await?;

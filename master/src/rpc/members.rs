@@ -35,7 +35,6 @@ fn refused(why: impl std::fmt::Display) -> Refusal {
 }
 
 impl Rpc {
-    /// Changes the group.
     pub(super) async fn change_masters(&self, change: MasterChange, force: bool) -> Served {
         self.leader.ensure_linearizable().await?;
         // Each change is checked against the group as the one before has left it. The leader itself also
@@ -53,7 +52,7 @@ impl Rpc {
         Ok(MasterReply::Done)
     }
 
-    /// Like `change_masters`, for clients that do not know its refusal.
+    /// Like `change_masters`, for clients of earlier builds, which cannot decode `MastersUnchanged`.
     pub(super) async fn change_masters_as_released(&self, change: MasterChange) -> Served {
         match self.change_masters(change, false).await {
             Err(Denied::Refused(Refusal { code: Code::MastersUnchanged, about })) => {
@@ -126,17 +125,17 @@ impl Rpc {
         added
     }
 
-    /// Adds a master that has joined with a token, and asks for itself. It does not vote yet:
-    /// `Members::to_promote` decides when it does.
+    /// Adds, at its own request, a master that has joined with a token. It is a non-voter until
+    /// `Members::to_promote` picks it.
     pub(super) async fn add_joined(&self, id: u64, addr: String) -> Served {
         self.leader.ensure_linearizable().await?;
         let Ok(_turn) = tokio::time::timeout(TURN_WITHIN, self.master.changes.lock()).await else {
             return deny(Code::MastersUnchanged, "another change is under way; try again");
         };
-        // It may have been removed while it waited.
+        // The master may have been removed while this request waited for the lock.
         let is_admitted = self.leader.state().access().masters().any(|(m, _)| m == id);
         require(is_admitted, Code::CredentialRemoved, format_args!("master {id}"))?;
-        // Without a vote it changes no majority.
+        // Forcing is safe: a non-voter does not affect the quorum.
         self.allowed(|members| members.can_add(id, &addr, true)).await?;
         if !members(&self.leader.raft).contains_key(&id) {
             let directory = self.proves(id, &addr, None).await?.directory;
@@ -186,7 +185,7 @@ impl Rpc {
         if !was_admitted || members(&self.leader.raft).contains_key(&id) {
             self.leave_group(id, force).await?;
         }
-        // Its certificate would still allow it everything.
+        // Revoke the certificate, which would otherwise still grant full access.
         if was_admitted {
             let remove = Command::Access(AccessCommand::Remove { who });
             let removed = self.leader.propose(remove, None).await;

@@ -20,7 +20,7 @@ impl Rpc {
     }
 
     pub(super) fn s3_keys(&self, caller: &PeerIdentity, after: Option<ClientNumber>) -> Served {
-        // This locks the state, too, so it comes first.
+        // `stamp_ns` locks the state, so call it first.
         let now = self.leader.stamp_ns();
         let (items, more) = page(self.leader.state().s3_keys_for(caller, after, now)?);
         Ok(MasterReply::Access(AccessReply::S3Keys { items, more }))

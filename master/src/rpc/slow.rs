@@ -1,4 +1,4 @@
-//! Remembers requests that took long. Other requests cost two looks at the clock.
+//! Remembers requests that took long. Other requests cost only two clock reads.
 
 use crate::raft::state_machine::Shared;
 use crate::server::metrics::variant;
@@ -14,18 +14,16 @@ use std::time::{Duration, Instant};
 #[derive(Clone, Copy, Debug)]
 pub struct Steps {
     received: Instant,
-    /// When it was known that the caller may make the request. The leader may have to ask the others first whether
-    /// it still leads.
+    /// When authorization finished, which may take a ReadIndex round.
     permitted: Option<Instant>,
 }
 
 impl Steps {
-    /// For a request that was received at this time.
     pub fn new(received: Instant) -> Steps {
         Steps { received, permitted: None }
     }
 
-    /// The caller may make the request.
+    /// Records the end of authorization.
     pub fn permitted(&mut self) {
         self.permitted = Some(Instant::now());
     }
@@ -76,7 +74,7 @@ impl SlowRequests {
         }
     }
 
-    /// All that are remembered.
+    /// The remembered slow requests of this master and of the stores.
     pub fn list(&self) -> Vec<SlowRequest> {
         let listed = |(answered, request): &(Instant, SlowRequest)| {
             let ago_ms = answered.elapsed().as_millis() as u64;
@@ -90,7 +88,7 @@ impl SlowRequests {
 }
 
 fn add(kept: &Mutex<Answered>, most: usize, answered: Instant, mut request: SlowRequest) {
-    // The id of a client is secret: with it, others could send requests in its name. The rest is shown.
+    // The id of a client is secret: with it, others could send requests in its name. Only its top 32 bits are shown.
     if let Some(number) = &mut request.request {
         number.client = ClientId(number.client.0 >> 96 << 96);
     }

@@ -15,13 +15,13 @@ use tokio::sync::Mutex;
 /// The masters forget a client that changes nothing for an hour, so an id is used for less.
 const ID_USED_FOR: Duration = Duration::from_secs(600);
 
-/// Lets one request at a time be judged and announced, so that each verdict knows of all stops that were allowed before. It has
-/// the last request that was carried out, and when. One id for many keeps a server from filling the masters' table of clients.
+/// Serializes stop requests, so that each verdict accounts for all earlier stops. Holds the id and time of
+/// the last announcement: reusing its client id keeps a server from filling the masters' table of clients.
 #[derive(Default)]
 pub(super) struct Announcer(Mutex<Option<(RequestId, Instant)>>);
 
 impl Rpc {
-    /// Asks a question about stops in another thread, since it examines all sets of stores.
+    /// Runs a query about stops on another thread, since it examines all sets of stores.
     async fn judge_stops<T: Send + 'static>(
         &self,
         concerns_masters: bool,
@@ -39,7 +39,7 @@ impl Rpc {
         self.judge_stops(true, Stops::all).await.map(MasterReply::Stops)
     }
 
-    /// The same for clients that know only the maintenance of chunkservers.
+    /// Like `stops`, for clients that know only the maintenance of chunkservers.
     pub(super) async fn maintenance(&self) -> Served {
         let item = |StopVerdict { who, left_ms, chunks, at_risk, .. }| match who {
             Principal::Server(server) => Some(MaintenanceItem { server, left_ms, chunks, at_risk }),
@@ -71,20 +71,23 @@ impl Rpc {
         let term = self.leader.begin_if_new().ok_or(Refusal::from(Code::NotLeader))?;
         let is_master = matches!(who, Principal::Master(_));
         let verdict = self.judge_stops(is_master, move |stops| stops.verdict(who)).await?;
-        // A server that asks for itself runs, whatever the state says. For one that is down, an administrator only spares copies.
+        // A server that sends the request itself is running, whatever the state says. Maintenance of a server
+        // that is already down costs nothing: it only defers repairs.
         let is_stopped = named.is_some() && !is_master && !verdict.is_up;
         let verdict = if is_stopped { StopVerdict { cost: StopCost::Nothing, ..verdict } } else { verdict };
         let ms = match wish {
             StopWish::Begin { ms, .. } if ms > MAINTENANCE_MS_MAX => {
                 return deny(Code::BadArgument, "maintenance takes at most a week");
             }
-            // A server that stops does not shorten what an administrator has announced. Its return ends that, too.
+            // A stopping server must not shorten a maintenance that an administrator has announced. Its
+            // return ends that maintenance too.
             StopWish::Begin { ms, .. } if named.is_none() && verdict.left_ms >= ms => None,
             StopWish::Begin { ms, accepts } => verdict.allows(accepts).then_some(ms),
             StopWish::End => (verdict.left_ms > 0).then_some(0),
             StopWish::Ask => None,
         };
-        // Until all masters know the announcement, a master gets only the verdict.
+        // Until all masters support it, a master's maintenance is not logged, and only the verdict is
+        // returned.
         let Some(ms) = ms.filter(|_| !is_master || self.leader.state().has(Feature::MasterMaintenance))
         else {
             return Ok(MasterReply::Stops(vec![verdict]));
@@ -99,7 +102,7 @@ impl Rpc {
             Principal::Client(_) => unreachable!("a client gets no verdict"),
         };
         let lowest = request.seq;
-        // A server's own announcements are no events, or it could push the others out of the list.
+        // A server's own announcements are not recorded as events, or they could flood the event list.
         let event = match named {
             Some(_) => {
                 self.begin_event(

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
-/// Most clients whose load is remembered after their connections have ended.
+/// Maximum number of clients whose load is remembered after their connections have ended.
 const ENDED_MAX: usize = 1024;
 /// Longest text in the description of a process, in characters.
 const TEXT_MAX: usize = 64;
@@ -22,7 +22,7 @@ const TEXT_MAX: usize = 64;
 /// Stands for the address of a caller on this master's machine.
 const LOCAL: &str = "the leader's host";
 
-/// The counts of the present second and of those before it, each with the number of its second.
+/// A ring buffer of per-second counts, each tagged with its second.
 #[derive(Clone, Copy, Default)]
 struct Meter([(u64, Counts); CLIENT_LOAD_SECONDS as usize + 1]);
 
@@ -45,11 +45,9 @@ impl Meter {
     }
 }
 
-/// One connection.
 pub struct Connected {
-    /// Its caller.
     pub peer: Peer,
-    /// Seconds count from here.
+    /// The origin of the meter's seconds.
     origin: Instant,
     used: Mutex<Use>,
 }
@@ -73,7 +71,7 @@ impl Connected {
             .add((received - self.origin).as_secs(), Counts { master_requests: 1, ..Counts::default() });
     }
 
-    /// Takes note of the client's report.
+    /// Records a client's activity report.
     pub fn on_activity(&self, Activity { process, counts }: Activity, received: Instant) {
         let [program, host, build] = [process.program, process.host, process.build]
             .map(|text| one_line(&text).chars().take(TEXT_MAX).collect());
@@ -97,7 +95,8 @@ impl Connected {
         self.peer.addr.map_or("this host".into(), |addr| addr.to_string())
     }
 
-    /// The client in its certificate, and its address. `None` if it is a server, or has no access.
+    /// The client named in the certificate, if any, and its host. `None` for servers and for callers without
+    /// access.
     fn client(&self) -> Option<(Option<Principal>, String)> {
         match self.peer.identity {
             PeerIdentity::Member { who: who @ Principal::Client(_), .. } => Some((Some(who), self.host())),
@@ -116,17 +115,16 @@ pub struct Callers {
 #[derive(Default)]
 struct Known {
     next: u64,
-    /// By the order in which they were made.
+    /// The open connections, oldest first.
     all: BTreeMap<u64, Arc<Connected>>,
-    /// The load of connections that have just ended. A script can keep the masters busy with nothing else.
+    /// The load of connections that have just ended. A script can overload the masters with short connections alone.
     ended: BTreeMap<(Option<Principal>, String), Meter>,
 }
 
-/// A connection in the list. It leaves that when this is dropped.
+/// Guard that keeps a connection in `Callers` until it is dropped.
 pub struct Listed {
     callers: Arc<Callers>,
     number: u64,
-    /// The connection.
     pub connected: Arc<Connected>,
 }
 
@@ -141,7 +139,6 @@ impl Callers {
         self.known.lock().expect("never poisoned")
     }
 
-    /// Adds a connection.
     pub fn add(self: &Arc<Callers>, peer: &Peer) -> Listed {
         let used = Mutex::new(Use { last: Instant::now(), meter: Meter::default(), process: None });
         let connected = Arc::new(Connected { peer: peer.clone(), origin: self.origin, used });
@@ -157,7 +154,7 @@ impl Callers {
         self.known().all.values().filter(|connected| connected.peer.identity == PeerIdentity::Open).count()
     }
 
-    /// Those of them that were made first, as many as fit into an answer.
+    /// The oldest connections without a certificate, as many as fit into a reply.
     pub fn plain(&self) -> Vec<PlainCaller> {
         let known = self.known();
         let plain = known.all.values().filter(|connected| connected.peer.identity == PeerIdentity::Open);

@@ -1,32 +1,31 @@
-//! When a master started and when other masters last called it, and what follows from that.
+//! When a master started and when other masters last called it, and the waiting periods after a restart.
 
 use common::limits::ELECTION_MS_MAX;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// Is added to the longest election timeout before a restarted master votes.
+/// Added to the longest election timeout before a restarted master votes.
 const VOTE_MARGIN_MS: u64 = 100;
 
-/// These times.
+/// The times of this master's start and of the last Raft calls that it received.
 pub struct Contacts {
     /// When the process started.
     started: Instant,
-    /// When another master last called, in milliseconds after that.
+    /// When another master last called, in milliseconds after `started`.
     called_ms: AtomicU64,
-    /// The same for the last call of a leader.
+    /// When a leader last called, in milliseconds after `started`.
     led_ms: AtomicU64,
-    /// Whether it has never voted, and so cannot have granted a lease.
+    /// Whether this master has never voted, and so cannot have granted a lease.
     is_new: bool,
     time_scale: u64,
 }
 
 impl Contacts {
-    /// For a master that nobody has called yet.
     pub fn new(started: Instant, is_new: bool, time_scale: u64) -> Contacts {
         Contacts { started, called_ms: 0.into(), led_ms: 0.into(), is_new, time_scale }
     }
 
-    /// Another master calls.
+    /// Records a Raft call from another master.
     pub fn on_call(&self, is_leader: bool) {
         let now_ms = self.started.elapsed().as_millis() as u64;
         self.called_ms.store(now_ms, Ordering::Relaxed);

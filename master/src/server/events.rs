@@ -34,7 +34,7 @@ impl Master {
         has_space && self.leader.state().has(Feature::Events)
     }
 
-    /// Records an event. With a term, the state gets it only in that one.
+    /// Records an event. If `term` is given, the event is proposed only in that term.
     pub async fn record(&self, note: Note, term: Option<u64>) {
         let before = self.leader.state().events().last_number();
         let command = Command::Event(Box::new(NewEvent { note: note.clone(), path: None, change: None }));
@@ -44,7 +44,7 @@ impl Master {
         }
     }
 
-    /// The same for a caller that must not wait.
+    /// Like `record`, but in the background.
     pub fn record_soon(self: &Arc<Self>, note: Note) {
         let master = self.clone();
         tokio::spawn(async move { master.record(note, None).await });

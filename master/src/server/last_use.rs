@@ -1,5 +1,5 @@
 //! When and from where each member last used this master, and by which certificate. Only the leader's record is of
-//! interest, since all others call that one.
+//! interest, since all members call the leader.
 
 use super::callers::Connected;
 use common::wire::access::MemberItem;

@@ -1,5 +1,5 @@
-//! The load of each store within the last hour. It is not replicated: a new leader begins anew. The sums of each minute are
-//! (`master_core::events::LoadHistory`).
+//! The load of each store within the last hour. Not replicated, so a new leader starts empty. Only the
+//! per-minute sums are replicated (`master_core::events::LoadHistory`).
 
 use common::StoreId;
 use common::wire::figures::{
@@ -13,12 +13,12 @@ use std::time::{Duration, Instant};
 /// instead of 260.
 const ALL_FOR: Duration = Duration::from_secs(600);
 const THINNED: u64 = 6;
-/// How long any are kept.
+/// Maximum age of a sample.
 const KEPT_FOR: Duration = Duration::from_millis(FIGURES_KEPT_MS);
 
 /// A report of a store.
 struct Sample {
-    /// The number of reports before it.
+    /// The sample's sequence number.
     number: u64,
     at: Instant,
     figures: StoreFigures,

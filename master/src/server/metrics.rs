@@ -1,4 +1,4 @@
-//! Counts requests and refusals. They are atomic, so that the HTTP thread never makes the master's own thread
+//! Counts requests and refusals. The counters are atomic, so that the HTTP thread never makes the master's own thread
 //! wait.
 
 use common::Code;
@@ -15,7 +15,7 @@ pub fn variant(value: &impl Debug) -> String {
     text.split(|c: char| !c.is_ascii_alphanumeric()).next().unwrap_or_default().to_owned()
 }
 
-/// More than any kind of message has.
+/// Upper bound for the number of variants of a message enum.
 const VARIANTS_MAX: usize = 256;
 
 /// A counter for each variant of an enum, in the order in which they first came.
@@ -40,7 +40,7 @@ impl<T: Debug> Variants<T> {
     }
 }
 
-/// Refusals by the number of their code.
+/// Size of the table of refusal counters, which is indexed by `Code`.
 const CODES: usize = 128;
 
 /// Counters since the start of the process.
@@ -71,12 +71,10 @@ impl Counters {
         }
     }
 
-    /// Counts a request of a chunkserver.
     pub fn on_chunkserver(&self, received: &StoreRequest) {
         self.of_chunkservers.count(received);
     }
 
-    /// Counts a refusal.
     pub fn on_refusal(&self, code: Code) {
         if let Some(counter) = self.refusals.get(code as usize) {
             counter.fetch_add(1, Ordering::Relaxed);

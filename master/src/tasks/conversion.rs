@@ -4,7 +4,7 @@
 use crate::leader::{Leader, wall_ns};
 use master_core::leader::{Conversions, StripNews};
 
-/// Goes through one round. It ends early if no majority of the masters accepts a command.
+/// Runs one round of conversions. Stops early if a proposal fails.
 pub async fn run_round(conversions: &mut Conversions, news: StripNews, leader: &Leader, term: u64) {
     conversions.on_news(leader.now(), &leader.state(), news);
     let late = conversions.end_late_jobs(leader.now(), &leader.state());

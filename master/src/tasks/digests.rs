@@ -1,5 +1,4 @@
-//! Compares the states of the other masters with the leader's. They are equal unless Cairn has a defect, or
-//! the memory of a machine. The digests are those of the replies to log entries, so a difference is found only after it
+//! Compares the states of the other masters with the leader's. They are equal unless Cairn has a defect, or a machine has faulty memory. The digests are those of the replies to log entries, so a difference is found only after it
 //! has changed a reply.
 
 use crate::server::Master;
@@ -10,8 +9,8 @@ use std::time::Duration;
 /// How long each master may take to answer.
 const LIMIT: Duration = Duration::from_secs(1);
 
-/// Whether the digest of another master's state differs from the leader's. Each has the number of the entry
-/// after which it was taken. `None` if these numbers are different: then a later comparison decides.
+/// Whether two digests differ. `None` if they were taken after different log entries; a later comparison then
+/// decides.
 fn differs(own: (u64, u64), other: (u64, u64)) -> Option<bool> {
     (own.0 == other.0).then_some(own.1 != other.1)
 }

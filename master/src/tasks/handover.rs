@@ -13,10 +13,10 @@ use std::time::{Duration, Instant};
 
 /// How often the disk is checked.
 const TICK: Duration = Duration::from_millis(50);
-/// The next leader must answer within this part of `HANDOVER_MS`. If all disks are slow, another leader does
+/// The next leader must answer within `HANDOVER_MS` divided by this. If all disks are slow, another leader does
 /// no better.
 const PROMPT: u32 = 4;
-/// How often a master without space looks for some.
+/// How often a master with a full disk retries to reserve space.
 const ROOM_TICK: Duration = Duration::from_secs(1);
 /// A master without space that becomes leader again does not hand over for this time.
 const OFFER_AGAIN: Duration = Duration::from_secs(60);
@@ -45,8 +45,8 @@ pub async fn watch(leader: Arc<Leader>, watchdog: Arc<DiskWatchdog>, time_scale:
     }
 }
 
-/// Looks for space forever when there is none, and offers leadership to another master. That one may have no
-/// space either, so this master does not repeat the offer for a while.
+/// While the disk is full, retries to reserve space and offers leadership to another master. That master's
+/// disk may be full too, so the offer is not repeated for a while.
 pub async fn watch_room(leader: Arc<Leader>, room: Arc<DiskSpace>, log: LogStore) {
     let mut offered: Option<Instant> = None;
     loop {

@@ -17,7 +17,7 @@ const LIMIT: Duration = Duration::from_secs(10);
 /// Runs until this master is a member of a group.
 pub async fn join_group(master: Arc<Master>) {
     let text = std::fs::read_to_string(master.dir.join(CREDENTIAL)).unwrap_or_default();
-    // The file was read a moment ago.
+    // The file was parsed at the start, so this is not expected to fail.
     let Ok(file) = CredentialFile::parse(&text) else { return };
     let masters = Masters::new_as(master.introduction(Caller::Master(master.id)), file.masters);
     let change = MasterChange::Add { id: master.id, addr: master.listen.clone() };

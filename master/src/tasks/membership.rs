@@ -29,7 +29,6 @@ struct Logged {
     own: bool,
 }
 
-/// Runs forever.
 pub async fn watch(master: Arc<Master>) {
     let mut conns: BTreeMap<u64, Conn> = BTreeMap::new();
     let (mut logged, mut own_address) = (Logged::default(), OwnAddress::default());
@@ -124,8 +123,8 @@ async fn find_full_disks(master: &Master, others: impl Iterator<Item = (u64, Con
     master.leader.observations.on_full_disks(full);
 }
 
-/// Completes a change of the masters whose leader ended between its two steps: until the second one, the earlier
-/// group is needed for each decision, too. Returns whether there is no such change any more.
+/// Completes a membership change that an earlier leader left in joint consensus, where each decision also
+/// needs a quorum of the old group. Returns whether no such change remains.
 async fn complete_change(master: &Master) -> bool {
     let Ok(_turn) = master.changes.try_lock() else { return false };
     let raft = &master.leader.raft;
@@ -141,7 +140,7 @@ async fn complete_change(master: &Master) -> bool {
     done
 }
 
-/// Lets masters vote that have joined with a token.
+/// Promotes masters that have joined with a token to voters.
 async fn promote(master: &Master) {
     let Ok(_turn) = master.changes.try_lock() else { return };
     let joined = master.leader.state().access().masters().map(|(id, _)| id).collect();

@@ -10,15 +10,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// How often the leader looks.
+/// How often the leader checks whether space has to be reclaimed.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// How long it takes until the space of deleted trash is counted. More trash is deleted only then.
 const SPACE_COUNTED_AFTER: Duration = Duration::from_millis(1700);
-/// How often a search that has found nothing goes on.
+/// Pause before continuing a search that has found no trash to delete.
 const SEARCH_EVERY: Duration = Duration::from_millis(450);
-/// Early deletions are an event at most this often.
+/// Minimum interval between two events about early deletion.
 const EVENT_EVERY: Duration = Duration::from_secs(600);
-/// Most entries of the log for quotas at a time, so that crowded stores get their turn.
+/// Maximum number of log entries for quotas in one round, so that nearly full stores also get their turn.
 const ENTRIES_MAX: usize = 20;
 
 /// Runs forever, and acts while this master is the leader.
@@ -75,7 +75,7 @@ async fn reclaim_for_quotas(leader: &Leader, term: u64) {
     }
 }
 
-/// The entry that frees space on crowded stores, if there is one.
+/// The command that frees space on nearly full stores, if any.
 async fn choose_for_stores(leader: &Leader, search: &mut CrowdedSearch) -> Option<Command> {
     let claimed_ns = claimed_ns(leader);
     let crowded =

@@ -3,11 +3,12 @@
 use crate::leader::{Leader, wall_ns};
 use master_core::leader::{NextRepair, Repairs};
 
-/// Goes through one round. It ends early if no majority of the masters accepts a command.
+/// Runs one round of repairs. Stops early if a proposal fails.
 pub async fn run_round(repairs: &mut Repairs, leader: &Leader, term: u64) {
-    // This locks the state, too. A second lock of this thread could wait for ever behind one that writes.
+    // `stamp_ns` locks the state, so call it first: a nested read lock could deadlock behind a waiting
+    // writer.
     let clock_ns = leader.stamp_ns();
-    // Each of these may take a while, so others can change the state in between.
+    // Lock the state separately for each slow step, so that writers can run in between.
     let state = || leader.state();
     repairs.set_wall_clock(wall_ns());
     repairs.find(leader.now(), clock_ns, &state());

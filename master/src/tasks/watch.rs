@@ -1,5 +1,5 @@
-//! The leader watches the cluster: it keeps the last report on its health for metrics, records as events what has changed in
-//! that, and records the load of each minute.
+//! Monitoring by the leader: keeps the latest health report for metrics, records changes of health as events,
+//! and records the load of each minute.
 
 use crate::leader::wall_ns;
 use crate::server::Master;
@@ -14,19 +14,18 @@ use std::time::{Duration, Instant};
 
 /// The shortest and the longest pause between two reports.
 const PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(5));
-/// Within these, a pause is this many times as long as a report takes.
+/// Within these bounds, the pause is this many times as long as the last report took.
 const PAUSE_FACTOR: u32 = 50;
-/// How often a master that does not lead looks whether it does now.
+/// How often a follower checks whether it has become the leader.
 const FOLLOWER_PAUSE: Duration = Duration::from_millis(200);
 /// The code of the event that a master has become the leader.
 const LEADER: &str = "LEADER";
 
-/// Runs forever.
 pub async fn run(master: Arc<Master>) {
     loop {
         *master.last_health.lock().expect("never poisoned") = None;
         tokio::time::sleep(FOLLOWER_PAUSE).await;
-        // The state then has all that earlier leaders have recorded.
+        // After `ensure_linearizable`, the state has all events that earlier leaders recorded.
         if let Some(term) = master.leader.leading_term()
             && master.leader.ensure_linearizable().await.is_ok()
         {
@@ -43,7 +42,7 @@ async fn lead(master: &Master, term: u64) {
             was_kept = Some(master.keeps_events());
             master.record(new_leader(master, term), Some(term)).await;
         }
-        // A new leader first listens to the stores. Without a majority nothing is known.
+        // A new leader first waits for the stores' heartbeats. Without a quorum there is no report.
         let is_known = master.live_stores().await.is_ok();
         let began = Instant::now();
         let report = if is_known { master.health_report().await.ok() } else { None };

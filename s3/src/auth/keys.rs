@@ -1,4 +1,5 @@
-//! The gateway's copy of the S3 keys. It is refused when it gets old, so a removed S3 key ends everywhere.
+//! The gateway's cache of the S3 keys. A stale cache refuses all requests, so a removed key stops working
+//! everywhere.
 
 use crate::http::error::{Kind, Result, shown};
 use client::Client;
@@ -10,11 +11,11 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
 const FETCH_EVERY: Duration = Duration::from_secs(10);
-/// The time between two fetches, however many strangers send unknown IDs.
+/// Minimum interval between fetches, however many requests have unknown IDs.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
-/// With an older list the gateway reports that it is not ready ...
+/// With an older key list, the gateway reports that it is not ready.
 const READY_AGE_MAX: Duration = Duration::from_secs(15);
-/// ... and with one older than this it answers no request.
+/// With an older key list, the gateway refuses all requests.
 const AGE_MAX: Duration = Duration::from_secs(30);
 /// How long a request with an unknown ID waits for a new list.
 const UNKNOWN_WAIT_MAX: Duration = Duration::from_secs(5);
@@ -23,7 +24,7 @@ const SHOWN_BYTES_MAX: usize = 6;
 
 struct List {
     by_id: BTreeMap<String, Arc<S3Key>>,
-    /// When the masters were asked for it.
+    /// When the fetch of this list began.
     asked: Instant,
     /// Why the last fetch has failed, if so.
     failure: Option<String>,
@@ -39,7 +40,7 @@ impl List {
 
 pub struct Keys {
     list: watch::Sender<List>,
-    /// Asks for a fetch before its time.
+    /// Triggers an early fetch.
     wanted: Notify,
 }
 
@@ -97,7 +98,7 @@ impl Keys {
     pub fn find(&self, id: &str) -> Result<Option<Arc<S3Key>>> {
         let list = self.list.borrow();
         if list.asked.elapsed() > AGE_MAX {
-            // Strangers can read this, so the cause is only in the log.
+            // Unauthenticated callers see this message, so the cause is only in the log.
             return Err(Kind::ServiceUnavailable.because("the gateway cannot fetch the S3 keys; see its log"));
         }
         Ok(list.by_id.get(id).cloned())

@@ -17,15 +17,15 @@ const URL_SECONDS_MAX: u64 = 7 * 24 * 3600;
 /// How a body is sent, and what protects it.
 #[derive(Clone)]
 pub enum Payload {
-    /// As it is.
+    /// A plain body that the signature does not cover.
     Unsigned,
-    /// As it is, with this SHA-256.
+    /// A plain body with this signed SHA-256.
     Digest([u8; 32]),
-    /// In chunks, which are signed if there is a signer.
+    /// An `aws-chunked` body. Its chunks are signed if there is a signer.
     Chunks { signer: Option<Box<ChunkSigner>>, has_trailer: bool },
 }
 
-/// A signature that is well-formed and in time, but has not been compared.
+/// A signature that is well-formed and not expired, but not verified yet.
 pub enum Claim {
     V2(v2::Claim),
     V4(v4::Claim),
@@ -55,7 +55,6 @@ impl Claim {
         }
     }
 
-    /// The access key ID.
     pub fn key_id(&self) -> &str {
         match self {
             Claim::V2(claim) => &claim.key_id,

@@ -40,12 +40,12 @@ impl Algorithm {
         found.ok_or_else(|| Kind::InvalidRequest.because(unknown()))
     }
 
-    /// The header that has such a checksum.
+    /// The name of the HTTP header for this algorithm.
     pub fn header(self) -> String {
         format!("{HEADER_START}{}", self.name().to_ascii_lowercase())
     }
 
-    /// The element of XML that has such a checksum.
+    /// The name of the XML element for this algorithm.
     pub fn element(self) -> String {
         format!("Checksum{}", self.name())
     }
@@ -81,7 +81,7 @@ impl Algorithm {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Checksum {
     pub algorithm: Algorithm,
-    /// As many as the algorithm makes; the most significant first.
+    /// The digest, big-endian, in the algorithm's length.
     bytes: Vec<u8>,
 }
 
@@ -112,7 +112,7 @@ impl Checksum {
         self.bytes.iter().fold(0, |number, byte| (number << 8) | u64::from(*byte))
     }
 
-    /// As the masters keep it, if it is a CRC.
+    /// The form that the masters store; `None` for a SHA.
     pub fn crc(&self) -> Option<Crc> {
         match self.algorithm {
             Algorithm::Crc32 => Some(Crc::Crc32(self.number() as u32)),
@@ -140,7 +140,6 @@ impl From<Crc> for Checksum {
     }
 }
 
-/// Computes a digest.
 pub enum Hasher {
     Md5(Box<Md5>),
     Crc(Algorithm, Box<crc_fast::Digest>),
@@ -184,7 +183,7 @@ impl Hasher {
 /// The algorithm and the value of a request's header `x-amz-checksum-ALGORITHM`.
 pub fn in_header(head: &Head) -> Result<Option<(Algorithm, &str)>> {
     let mut found = None;
-    // A name comes once for each of its lines.
+    // `iter` yields a repeated header once per line, so duplicates are refused too.
     for header in head.headers.iter().map(|(name, _)| name.as_str()) {
         let name =
             header.strip_prefix(HEADER_START).filter(|name| !["algorithm", "mode", "type"].contains(name));
@@ -197,9 +196,9 @@ pub fn in_header(head: &Head) -> Result<Option<(Algorithm, &str)>> {
     Ok(found)
 }
 
-/// The checksum of an upload is that of the checksums of its parts ...
+/// Checksum type of a multipart upload: the checksum of the parts' checksums.
 pub const COMPOSITE: &str = "COMPOSITE";
-/// ... or that of all its data.
+/// Checksum type of a multipart upload: the checksum of all its data.
 pub const FULL_OBJECT: &str = "FULL_OBJECT";
 
 /// The value of the header `x-amz-checksum-type`, for an upload with this algorithm.
@@ -214,13 +213,13 @@ pub fn type_in_header(head: &Head, algorithm: Option<Algorithm>) -> Result<Optio
     }
 }
 
-/// What a request says about its body.
+/// The digests that a request declares for its body.
 #[derive(Clone, Debug, Default)]
 pub struct Expected {
     pub md5: Option<[u8; 16]>,
-    /// The kind of its checksum.
+    /// The algorithm of the declared checksum.
     pub algorithm: Option<Algorithm>,
-    /// The checksum, unless it follows the body.
+    /// The checksum; `None` if it is sent in a trailer.
     value: Option<Checksum>,
 }
 
@@ -238,7 +237,8 @@ impl Expected {
         Ok(expected)
     }
 
-    /// For a request in which that header is not about the body.
+    /// Ignores `x-amz-checksum-*`, for CompleteMultipartUpload, where that header describes the object and
+    /// not the body.
     pub fn without_checksum_header(head: &Head) -> Result<Expected> {
         let md5 = head.header("content-md5").map(|text| {
             let md5 = BASE64.decode(text.as_bytes()).ok().and_then(|bytes| bytes.try_into().ok());
@@ -251,7 +251,7 @@ impl Expected {
         Ok(Expected { md5: md5.transpose()?, algorithm: trailer.transpose()?, value: None })
     }
 
-    /// Compares with the digests of the body, which has ended with `trailer`.
+    /// Compares the declared digests, including the one in `trailer`, with those computed from the body.
     pub fn check(
         self,
         md5: [u8; 16],

@@ -13,7 +13,7 @@ const TEXT_BYTES_MAX: usize = 512;
 enum State {
     /// In the line with size and signature.
     Size,
-    /// This much data of a chunk is missing; never 0.
+    /// Inside a chunk, with this many bytes still to come; never 0.
     Data(u64),
     /// In the line end after the data.
     DataEnd,

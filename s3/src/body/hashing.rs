@@ -7,9 +7,9 @@ use client::objects::ContentTag;
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, spawn_blocking};
 
-/// Less data is hashed in less time than another thread needs to take it over, in bytes.
+/// Smaller bodies are hashed inline, which is faster than a handoff to another thread.
 const ELSEWHERE_BYTES_MIN: u64 = 256 * 1024;
-/// Number of blocks that wait for a thread. It works on as many more.
+/// Number of blocks queued for a hashing thread, and also the size of its batches.
 const WAITING_MAX: usize = 2;
 
 /// One digest that is being computed.
@@ -19,7 +19,6 @@ pub enum Lane {
 }
 
 impl Lane {
-    /// For data of this length.
     pub fn new(mut hasher: Hasher, length: u64) -> Lane {
         if length < ELSEWHERE_BYTES_MIN || matches!(hasher, Hasher::Crc(..)) {
             return Lane::Here(hasher);
@@ -74,7 +73,7 @@ pub async fn joined<T>(task: JoinHandle<T>) -> T {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Digests {
     pub md5: [u8; 16],
-    /// The CRC that is kept.
+    /// The CRC that is stored with the object.
     pub crc: Checksum,
     /// The client's checksum, if that is of another kind.
     pub other: Option<Checksum>,
@@ -85,13 +84,12 @@ impl Digests {
         self.other.iter().chain([&self.crc]).find(|checksum| checksum.algorithm == algorithm)
     }
 
-    /// For an object of so many parts; 0 if it has none.
+    /// The content tag for an object of `parts` parts; 0 means that it is no multipart upload.
     pub fn tag(&self, parts: u16) -> Option<ContentTag> {
         Some(ContentTag { md5: self.md5, parts, crc: self.crc.crc()? })
     }
 }
 
-/// Computes `Digests`.
 pub struct Hashing {
     md5: Lane,
     crc: (Algorithm, Lane),

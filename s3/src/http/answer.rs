@@ -13,16 +13,16 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long a client waits for a byte while its request is worked on.
+/// Interval between the spaces that keep a slow response alive.
 const SPACE_EVERY: Duration = Duration::from_secs(5);
-/// The most of a document that HTTP gets at once, in bytes.
+/// Maximum size of one frame of an in-memory response body.
 const PIECE_BYTES_MAX: usize = 64 * 1024;
 
 pub enum Content {
     Whole(Bytes),
-    /// So many bytes of an object. An error ends the connection.
+    /// A stream of object data with its length. An error closes the connection.
     Data(u64, BoxStream<'static, Result<Bytes>>),
-    /// A document that is not known yet. An error takes its place.
+    /// An XML document that is still being computed. On failure, an error document is sent instead.
     Late(BoxStream<'static, Result<Bytes>>),
 }
 
@@ -116,7 +116,8 @@ pub struct AnswerBody {
 impl AnswerBody {
     fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes>>> {
         let next = match &mut self.content {
-            // In copied pieces: a document that is not read must keep the place of its request.
+            // Hand out copied pieces, so that the request keeps its permit until the client has read the
+            // document.
             Content::Whole(data) => {
                 let piece = Bytes::copy_from_slice(&data.split_to(data.len().min(PIECE_BYTES_MAX)));
                 return Poll::Ready((!piece.is_empty()).then_some(Ok(piece)));

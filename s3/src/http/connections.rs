@@ -1,5 +1,4 @@
-//! Bounds the number of connections. A new one takes the place of the one that has been of no use for the
-//! longest time, so nobody can lock others out by keeping connections open.
+//! Bounds the number of connections. A new connection evicts the one that has been idle longest, so nobody can lock others out by keeping connections open.
 
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
@@ -14,7 +13,7 @@ impl Activity {
         Activity(Arc::new(Mutex::new(Some(Instant::now()))))
     }
 
-    /// Keeps the connection until the result is dropped.
+    /// Protects the connection from eviction until the guard is dropped.
     pub fn busy(&self) -> Busy {
         *self.0.lock().expect("never poisoned") = None;
         Busy(self.clone())

@@ -1,8 +1,7 @@
 //! The errors of S3, and which of them an error of the cluster becomes.
 //!
 //! A status of 500 or more promises that nothing was stored: clients repeat such requests, also conditional
-//! ones. So errors of changes pass `Error::of_change`, and only those of questions and of staged data pass
-//! `From`.
+//! ones. So errors of mutations go through `Error::of_change`; `From` is only for queries and for staging data.
 
 use crate::http::xml::Xml;
 use client::Code;
@@ -55,7 +54,6 @@ kinds! {
 }
 
 impl Kind {
-    /// An error of this kind.
     pub fn because(self, message: impl Into<String>) -> Error {
         Error { kind: self, message: message.into() }
     }
@@ -72,7 +70,7 @@ pub struct Error {
 impl Error {
     /// The error of a request to the masters that may have changed something.
     pub fn of_change(error: client::Error) -> Error {
-        // These come before a key changes. Refusals such as `OutsideWindow` say nothing about earlier copies
+        // These refusals occur before any key changes. Others, such as `OutsideWindow`, say nothing about earlier attempts
         // of the request.
         let has_changed_nothing =
             matches!(error.code(), Some(Code::NoServers | Code::DiskFull | Code::MasterFull));
@@ -80,7 +78,7 @@ impl Error {
         if has_changed_nothing { error } else { error.after_changes() }
     }
 
-    /// The same error for a request of which a part may have been done.
+    /// Turns a server error into `NoAnswer`, for a request that may have been executed in part.
     pub fn after_changes(self) -> Error {
         if self.kind.status().is_server_error() { Kind::NoAnswer.because(self.message) } else { self }
     }
@@ -89,7 +87,7 @@ impl Error {
         Kind::NoSuchKey.because(format!("there is no object {key:?}"))
     }
 
-    /// The body of its answer.
+    /// The XML body of the error response.
     pub fn xml(&self, request_id: &str) -> Xml {
         let mut xml = Xml::without_namespace("Error");
         xml.text("Code", self.kind.name()).text("Message", &self.message).text("RequestId", request_id);
@@ -124,7 +122,8 @@ impl From<client::Error> for Error {
             Code::NoRight | Code::NotYours | Code::CredentialRemoved => Kind::AccessDenied,
             Code::QuotaExceeded => Kind::QuotaExceeded,
             Code::DiskFull | Code::MasterFull => Kind::InsufficientStorage,
-            // The masters also say this of full stores, but the client library makes `DiskFull` of that.
+            // The masters also send `NoServers` for full stores, but the client library converts that case to
+            // `DiskFull`.
             Code::NoServers => Kind::ServiceUnavailable,
             Code::Busy => Kind::SlowDown,
             Code::Corrupt | Code::Lost => Kind::InternalError,

@@ -1,7 +1,6 @@
 //! Bounds the number of requests, and the memory of their bodies. One caller cannot take all of either.
 //!
-//! Those who have an S3 key, those who have only a signed URL or form, and those who have nothing each draw on a
-//! pool of their own, so strangers take neither places nor memory from the owners of S3 keys. All of them share the
+//! Owners of S3 keys, users of presigned URLs or forms, and anonymous callers have separate pools, so one class cannot starve another. All three share the
 //! connections to the stores.
 
 use crate::http::error::{Kind, Result};
@@ -13,14 +12,14 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 const REQUESTS_MAX: usize = 512;
-/// The same for public reads. Each prefetches up to 2 MiB.
+/// Maximum number of concurrent anonymous reads. Each prefetches up to 2 MiB.
 const PUBLIC_REQUESTS_MAX: usize = 128;
-/// Further requests, for callers that have at most `FEW_REQUESTS`.
+/// Extra permits, reserved for callers with at most `FEW_REQUESTS` running.
 const SPARE_REQUESTS: usize = 128;
 const FEW_REQUESTS: usize = 16;
 /// Memory for the data of all uploads in one pool.
 const BUDGET_KIB: usize = 1024 * 1024;
-/// The part of it that one caller can take.
+/// The part of `BUDGET_KIB` that one caller can take.
 const SHARE_KIB: usize = BUDGET_KIB / 8 * 7;
 /// The most that one upload takes: the writes under way, and the blocks that wait to be hashed.
 const UPLOAD_BYTES_MAX: u64 = 16 << 20;
@@ -32,11 +31,11 @@ const WAIT_MAX: Duration = Duration::from_secs(20);
 /// The sender of a request.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Caller {
-    /// It has the secret of this S3 key.
+    /// The caller has the secret of this S3 key.
     Signer(ClientNumber),
-    /// It has a URL or a form that was signed with this S3 key.
+    /// The caller has a URL or form that was signed with this S3 key.
     Guest(ClientNumber),
-    /// It has no signature.
+    /// The request is not signed.
     Stranger(IpAddr),
 }
 
@@ -54,7 +53,7 @@ struct Pool {
     callers: Mutex<BTreeMap<Caller, Weak<Memory>>>,
 }
 
-/// The place of a request among those that run.
+/// A request's slot in the limit on concurrent requests.
 pub struct Permit {
     _place: OwnedSemaphorePermit,
     _caller: Arc<Memory>,
@@ -113,7 +112,7 @@ impl Pool {
 }
 
 impl Memory {
-    /// Waits for the memory with which so many bytes can be stored.
+    /// Reserves buffer memory for a body of `length` bytes, waiting if necessary.
     pub async fn reserve(&self, length: u64) -> Result<Option<Reserved>> {
         if length < COUNTED_BYTES_MIN {
             return Ok(None);

@@ -18,7 +18,7 @@ pub enum Outcome {
     Answered(StatusCode),
     /// The gateway has ended the connection.
     Cut,
-    /// The client has left, or has not moved for too long.
+    /// The client has disconnected, or has been idle for too long.
     Gone,
 }
 
@@ -69,7 +69,8 @@ impl Counts {
     }
 }
 
-/// What is known about a request. It has no query: that of a signed URL is a secret.
+/// The data for a request's log line and metrics. Omits the query string, which is a secret in a presigned
+/// URL.
 pub struct Record {
     counts: Arc<Counts>,
     began: Instant,
@@ -80,7 +81,7 @@ pub struct Record {
     pub target: Target,
     /// Set when the signature has been checked.
     pub s3_key: Option<Arc<S3Key>>,
-    /// Its place among the requests that run at once, and that of its connection.
+    /// Holds the request's admission slot, and protects its connection from eviction.
     pub permit: Option<(Permit, Busy)>,
     pub received: u64,
     pub sent: u64,
@@ -144,7 +145,7 @@ impl Drop for Record {
     }
 }
 
-/// As much of a name as a valid one can have.
+/// Truncates a name to the maximum length of a key, for the log.
 fn cut(name: &str) -> Option<&str> {
     Some(&name[..name.floor_char_boundary(client::objects::KEY_BYTES_MAX)]).filter(|name| !name.is_empty())
 }

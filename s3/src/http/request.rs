@@ -9,9 +9,9 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-/// What S3 encodes in the names and values of a query ...
+/// The characters that S3 percent-encodes in the names and values of a query.
 pub const IN_QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-/// ... and in a path.
+/// The characters that S3 percent-encodes in a path.
 pub const IN_PATH: &AsciiSet = &IN_QUERY.remove(b'/');
 
 /// Maximum number of parameters. Each takes much more memory than its text, before any signature is checked.
@@ -21,9 +21,9 @@ const PARAMS_MAX: usize = 256;
 #[derive(Clone, Debug)]
 pub struct Head {
     pub method: Method,
-    /// As it was sent.
+    /// The path as sent, still percent-encoded.
     pub path: String,
-    /// Decoded.
+    /// The percent-decoded query parameters.
     pub query: BTreeMap<String, String>,
     pub headers: HeaderMap,
 }
@@ -50,7 +50,7 @@ impl Head {
         matches!(self.method, Method::GET | Method::HEAD)
     }
 
-    /// A header. One that is not UTF-8 is not taken for a missing one, since it may be a condition.
+    /// A header's value. Invalid UTF-8 yields U+FFFD instead of `None`, so that a condition is never ignored.
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name).map(|value| str::from_utf8(value.as_bytes()).unwrap_or("\u{fffd}"))
     }
@@ -110,7 +110,8 @@ fn decoded(text: &str) -> Result<String> {
     }
 }
 
-/// What a request is about. The key is empty if that is a bucket, and both are if it is the list of buckets.
+/// The bucket and key that a request addresses. `key` is empty for bucket operations, and both are for
+/// ListBuckets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Target {
     pub bucket: String,

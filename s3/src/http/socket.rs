@@ -1,4 +1,4 @@
-//! A connection that fails when nothing has moved for too long.
+//! A connection with an idle timeout.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -12,7 +12,7 @@ pub struct Socket<S> {
     idle_max: Duration,
     /// When a byte was last read or written.
     moved: Instant,
-    /// It is only set again when it has run out, which is cheaper than doing so for each byte.
+    /// The idle timer. Re-armed only when it fires, which is cheaper than after each read or write.
     timer: Pin<Box<Sleep>>,
 }
 

@@ -15,7 +15,7 @@ pub fn seconds(ns: i64) -> u64 {
     ns.max(0) as u64 / 1_000_000_000
 }
 
-/// Such as `Fri, 24 May 2013 00:00:00 GMT`.
+/// Formats a time like `Fri, 24 May 2013 00:00:00 GMT`.
 pub fn http(ns: i64) -> String {
     httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(seconds(ns)))
 }
@@ -28,17 +28,17 @@ pub fn parse_http(text: &str) -> Option<u64> {
     }
 }
 
-/// Such as `2013-05-24T00:00:00.000Z`.
+/// Formats a time like `2013-05-24T00:00:00.000Z`.
 pub fn iso(ns: i64) -> String {
     DateTime::from_timestamp_nanos(ns.max(0)).to_rfc3339_opts(SecondsFormat::Millis, true)
 }
 
-/// Such as `20130524T000000Z`.
+/// Formats a time like `20130524T000000Z`.
 pub fn stamp(seconds: u64) -> Option<String> {
     Some(DateTime::from_timestamp(seconds.try_into().ok()?, 0)?.format(STAMP).to_string())
 }
 
-/// The seconds of such a stamp.
+/// Parses a time like `20130524T000000Z` into seconds since 1970.
 pub fn parse_stamp(text: &str) -> Option<u64> {
     let time = NaiveDateTime::parse_from_str(text, STAMP).ok().filter(|_| text.len() == 16)?;
     time.and_utc().timestamp().try_into().ok()

@@ -29,7 +29,8 @@ impl Certificate {
         self.in_use.lock().expect("never poisoned").1.clone()
     }
 
-    /// Follows the files for ever. While they do not fit together, the last certificate stays in use.
+    /// Reloads the files periodically. While certificate and key do not match, the previous pair stays in
+    /// use.
     pub async fn follow(&self) {
         let mut last_error = None;
         loop {

@@ -11,7 +11,7 @@ use std::fmt::{self, Display, Write};
 pub const DECLARATION: &str = "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n";
 /// Maximum number of fields of one element in a request.
 const FIELDS_MAX: usize = 12;
-/// Maximum size of all text in a request. Answers repeat it, with up to six bytes for one.
+/// Maximum size of all text in a request. Responses echo it, and escaping can make it six times as long.
 const TEXT_BYTES_MAX: usize = 2 << 20;
 /// Limits of a small document: the number of its elements, their depth, and the length of their names.
 const ELEMENTS_MAX: usize = 200;
@@ -49,7 +49,7 @@ impl Xml {
         values.into_iter().fold(self, |xml, value| xml.text(name, value))
     }
 
-    /// Adds an element with others in it.
+    /// Adds an element with child elements.
     pub fn element(&mut self, name: &str, content: impl FnOnce(&mut Xml)) -> &mut Xml {
         self.text.extend(["<", name, ">"]);
         content(self);
@@ -57,7 +57,7 @@ impl Xml {
         self
     }
 
-    /// Adds markup that contains nothing of a client.
+    /// Adds constant markup without escaping it.
     pub fn markup(&mut self, markup: &'static str) -> &mut Xml {
         self.text.push_str(markup);
         self

@@ -49,7 +49,7 @@ pub fn is_modified(head: &Head, start: &str, etag: &str, mtime_ns: i64) -> Resul
     })
 }
 
-/// What a key must be for a change.
+/// The precondition of a write or delete, from `If-Match` or `If-None-Match`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wanted {
     Any,
@@ -69,7 +69,7 @@ impl Wanted {
         }
     }
 
-    /// Refuses unless the key's present object is what is wanted.
+    /// Fails unless the key's current object meets the precondition.
     pub fn check(&self, key: &str, present: Option<&ObjectInfo>) -> Result<()> {
         match (self, present) {
             (Wanted::Any, _) | (Wanted::Absent, None) => Ok(()),

@@ -4,10 +4,10 @@
 use crate::http::request::is_reserved;
 use client::objects::{OBJECT_PAGE_MAX, ObjectInfo, ObjectPage};
 
-/// After a skipped group at least so many keys are requested.
+/// Minimum number of keys to request after skipping a common prefix.
 const AFTER_GROUP_MIN: usize = 16;
 
-/// An object, or without `info` the beginning that a group of keys has in common.
+/// An object, or a common prefix if `info` is `None`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Item {
     pub key: String,
@@ -20,7 +20,7 @@ pub fn group<'a>(key: &'a str, prefix: &str, delimiter: &str) -> Option<&'a str>
     Some(&key[..prefix.len() + at + delimiter.len()])
 }
 
-/// What to ask the masters for.
+/// The parameters of the next listing request to the masters.
 pub struct Question {
     pub after: Vec<u8>,
     pub delimited: bool,
@@ -32,9 +32,9 @@ pub struct Pager<'a> {
     delimiter: &'a str,
     marker: &'a str,
     most: usize,
-    /// One more than `most` shows that the page is not the last.
+    /// Holds up to `most + 1` items. The extra item shows that the page is truncated.
     items: Vec<Item>,
-    /// `None` when the masters have no more.
+    /// The cursor for the next request; `None` at the end of the listing.
     after: Option<Vec<u8>>,
     limit: usize,
 }
@@ -48,7 +48,7 @@ impl<'a> Pager<'a> {
         pager
     }
 
-    /// `None` when the page is complete.
+    /// The next request to send; `None` when the page is complete.
     pub fn question(&self) -> Option<Question> {
         let missing = self.most + 1 - self.items.len();
         let limit = missing.min(self.limit).min(OBJECT_PAGE_MAX as usize) as u32;
@@ -69,14 +69,15 @@ impl<'a> Pager<'a> {
             }
         }
         self.after = page.next;
-        // Where groups are large, most of a large page would be thrown away.
+        // Request fewer keys while many share a common prefix, since most would be discarded.
         self.limit = match last.is_some_and(|last| !is_reserved(&last) && self.skip_group_of(&last)) {
             true => AFTER_GROUP_MIN.max(4 * (self.items.len() - before)),
             false => usize::MAX,
         };
     }
 
-    /// Goes on after all keys of this key's group. Returns whether it has one that the masters do not skip.
+    /// Moves the cursor past all keys with the same common prefix as `key`, and returns whether it did. For
+    /// the delimiter `/` the masters do this themselves.
     fn skip_group_of(&mut self, key: &str) -> bool {
         let group = group(key, self.prefix, self.delimiter).filter(|_| self.delimiter != "/");
         let (Some(group), Some(after)) = (group, &mut self.after) else { return false };

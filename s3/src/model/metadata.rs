@@ -29,10 +29,10 @@ pub const KEPT_HEADERS: [&str; 6] = [
     "expires",
 ];
 
-/// What the gateway notes about an object or an upload.
+/// The extended attributes that the gateway itself keeps on an object, upload or bucket.
 #[derive(Clone, Copy)]
 pub enum Note {
-    /// The `amz-sdk-invocation-id` of the conditional request that has put it.
+    /// The `amz-sdk-invocation-id` of the conditional request that stored the object.
     Invocation,
     /// `ALGORITHM:BASE64` of a SHA, or with `-N` of any checksum that is made of those of the parts.
     Sha,
@@ -76,7 +76,7 @@ impl Note {
     }
 }
 
-/// The value of `Note::Sha` for an object of so many parts; 0 if it has none.
+/// The value of `Note::Sha` for an object of `parts` parts; 0 means that it is no multipart upload.
 pub fn sha_note(sha: &Checksum, parts: usize) -> String {
     let end = if parts == 0 { String::new() } else { format!("-{parts}") };
     format!("{}:{}{end}", sha.algorithm.name(), sha.base64())
@@ -84,7 +84,7 @@ pub fn sha_note(sha: &Checksum, parts: usize) -> String {
 
 /// The checksum that clients get for an object, and its type.
 pub fn checksum(info: &ObjectInfo, attributes: &Attributes) -> Option<(Algorithm, String, &'static str)> {
-    // Without a tag the data has changed, and the note is out of date.
+    // Without a content tag the data has changed, so a stored SHA is stale.
     let crc = Checksum::from(info.tag?.crc);
     let sha = Note::Sha.get(attributes).and_then(|note| note.split_once(':'));
     Some(match sha.and_then(|(name, value)| Some((Algorithm::named(name).ok()?, value))) {

@@ -135,7 +135,7 @@ pub fn choose(list: &[Chosen], files: &[Listed]) -> Result<(Vec<Part>, Vec<FileI
     Ok((used, unused))
 }
 
-/// The files of an upload for whose part there is a later one.
+/// The part files for which a newer file with the same part number exists.
 pub fn superseded(files: &[Listed]) -> Vec<Listed> {
     let mut parts: Vec<Part> = files.iter().filter_map(Part::of).collect();
     parts.sort_by_key(|part| (part.number, part.file.info.mtime_ns, part.file.info.version.file));

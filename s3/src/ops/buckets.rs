@@ -17,7 +17,7 @@ use common::wire::client_master::SNAPSHOT_DIR;
 use futures::{StreamExt, TryStreamExt};
 
 const BUCKETS_MAX: usize = 10_000;
-/// Number of buckets about which the masters are asked at once.
+/// Number of concurrent lookups while listing buckets.
 const ASKED_AT_ONCE: usize = 16;
 
 pub async fn list(call: Call) -> Result<Answer> {
@@ -27,7 +27,8 @@ pub async fn list(call: Call) -> Result<Answer> {
         call.shared.root().list(prefix.unwrap_or("").as_bytes(), after.unwrap_or_default().as_bytes(), true);
     let visible = entries.map_ok(|entry| if_visible(&call, entry)).try_buffered(ASKED_AT_ONCE);
     let visible = visible.try_filter_map(|entry| std::future::ready(Ok(entry)));
-    // No bucket has such a name, and the gateway would search the inside of one with its own rights.
+    // No bucket name contains `/`, and such a prefix would list a bucket's contents with the gateway's own
+    // rights.
     let wanted = if prefix.is_some_and(|prefix| prefix.contains('/')) { 0 } else { most + 1 };
     let buckets: Vec<(Listed, i64)> = visible.take(wanted).try_collect().await?;
     let mut xml = Xml::new("ListAllMyBucketsResult");
@@ -64,11 +65,12 @@ pub async fn head(call: Call) -> Result<Answer> {
 }
 
 pub async fn create(call: Call, body: &mut RawBody) -> Result<Answer> {
-    // It names a region, and any will do.
+    // The body only names a region, which is ignored.
     call.document(body, Expected::of(&call.head)?).await?;
     let name = &call.target.bucket;
     let exists = || Kind::BucketAlreadyOwnedByYou.because(format!("the bucket {name:?} exists"));
-    // An S3 key whose directory is below the bucket could not put it, but shall hear that it exists.
+    // Check first: an S3 key limited to a subdirectory may not create the bucket, but should learn that it
+    // exists.
     match call.bucket.stat(b"").await {
         Ok(_) => return Err(exists()),
         Err(error) if error.code() == Some(Code::NoBucket) => {}
@@ -85,7 +87,7 @@ pub async fn create(call: Call, body: &mut RawBody) -> Result<Answer> {
     }
 }
 
-/// It never deletes recursively: an object that has just come must survive.
+/// Deletes a bucket, never recursively: an object that is put concurrently must survive.
 pub async fn delete(call: Call) -> Result<Answer> {
     let name = &call.target.bucket;
     let not_empty = |what: &str| Kind::BucketNotEmpty.because(format!("the bucket {name:?} has {what}"));
@@ -96,7 +98,7 @@ pub async fn delete(call: Call) -> Result<Answer> {
     let root = call.shared.root().for_s3_key(call.s3_key.client).with_trash(call.shared.trash);
     let delete = || root.delete_one(Deletion::EmptyDirectory(name.as_bytes().into()));
     let mut deleted = delete().await;
-    // Uploads end only if nothing else keeps the bucket.
+    // Abort the multipart uploads only if the bucket contains nothing else.
     if deleted.as_ref().is_err_and(|error| error.code() == Some(Code::NotEmpty))
         && call.bucket.stat(b"").await?.attr.count <= 1
     {

@@ -11,11 +11,11 @@ use client::objects::{Attributes, Condition, ContentTag, Object, ObjectInfo, Put
 /// Longer values of `amz-sdk-invocation-id` are not kept. SDKs send a UUID.
 const INVOCATION_BYTES_MAX: usize = 64;
 
-/// The change of a request's key.
+/// A write to the request's key, with its precondition.
 pub struct Commit<'a> {
     call: &'a Call,
     pub wanted: Wanted,
-    /// What all attempts of a conditional call of an SDK have in common.
+    /// The `amz-sdk-invocation-id` of a conditional request, which is the same for all its retries.
     invocation: Option<&'a str>,
 }
 
@@ -32,7 +32,7 @@ impl<'a> Commit<'a> {
         self.invocation.is_some() && Note::Invocation.get(&object.attributes) == self.invocation
     }
 
-    /// Refuses what would be refused in the end, before much data is moved.
+    /// Checks key, permission and precondition before much data is transferred.
     pub async fn check_early(&self) -> Result<()> {
         check_new_key(self.call.key().as_bytes())?;
         match self.call.present(self.call.key()).await? {
@@ -41,7 +41,8 @@ impl<'a> Commit<'a> {
         }
     }
 
-    /// Calls `put` until its condition holds, or that of the request does not.
+    /// Calls `put` with a condition on the object's version, and retries on a conflict while the request's
+    /// precondition holds.
     pub async fn run<F>(
         &self,
         tag: Option<ContentTag>,
@@ -80,7 +81,7 @@ impl<'a> Commit<'a> {
     }
 }
 
-/// What has become of a change that was not refused for good.
+/// The result of a write that has not failed permanently.
 pub enum Attempt {
     Done(ObjectInfo),
     /// The upload must be listed again.
@@ -88,7 +89,7 @@ pub enum Attempt {
 }
 
 impl Attempt {
-    /// For a change that has no parts.
+    /// The result of a write that is no multipart upload.
     pub fn done(self) -> Result<ObjectInfo> {
         match self {
             Attempt::Done(info) => Ok(info),

@@ -1,4 +1,4 @@
-//! Makes an object of the parts of an upload. It deletes nothing before: two requests with different lists
+//! CompleteMultipartUpload. No part is deleted before the commit: two requests with different lists
 //! would destroy each other's parts, and one with a failed condition its own.
 
 use super::commit::{Attempt, Commit};
@@ -20,7 +20,7 @@ use percent_encoding::utf8_percent_encode;
 pub async fn upload(call: Call, body: &mut RawBody) -> Result<Answer> {
     let (body, memory) = call.document(body, Expected::without_checksum_header(&call.head)?).await?;
     let list = match Chosen::parse_list(&body) {
-        // That the upload is unknown comes before a wrong part.
+        // `NoSuchUpload` takes precedence over `InvalidPart`.
         Err(error) if error.kind == Kind::InvalidPart => return Upload::open(&call).await.and(Err(error)),
         list => list?,
     };
@@ -28,7 +28,7 @@ pub async fn upload(call: Call, body: &mut RawBody) -> Result<Answer> {
         let _memory = memory;
         let (info, attributes) = match complete(&call, &list).await {
             Err(error) if error.kind == Kind::NoSuchUpload => completed(&call, &list).await?,
-            // The object that is in the way can be that of a repeated request.
+            // The conflicting object may come from an earlier attempt of this same request.
             Err(error) if error.kind == Kind::PreconditionFailed => match Upload::open(&call).await {
                 Err(gone) if gone.kind == Kind::NoSuchUpload => {
                     completed(&call, &list).await.or(Err(error))?
@@ -86,7 +86,7 @@ async fn completed(call: &Call, list: &[Chosen]) -> Result<(ObjectInfo, Attribut
     object.map(|object| (object.info, object.attributes)).ok_or_else(no_upload)
 }
 
-/// Compares what the headers say about the whole object.
+/// Verifies the size and checksum that the headers declare for the whole object.
 fn check_claims(head: &Head, used: &[Part], crc: &Checksum) -> Result<()> {
     let length: u64 = used.iter().map(|part| part.length).sum();
     if head.header_number("x-amz-mp-object-size")?.is_some_and(|claimed| claimed != length) {
@@ -95,7 +95,7 @@ fn check_claims(head: &Head, used: &[Part], crc: &Checksum) -> Result<()> {
         );
     }
     let Some((algorithm, value)) = checksum::in_header(head)? else { return Ok(()) };
-    // Clients send that of all data, or that of the parts' checksums with or without their number.
+    // Clients send either the full-object checksum or the composite one, with or without the suffix `-N`.
     let claimed =
         Checksum::parse(algorithm, value.strip_suffix(&format!("-{}", used.len())).unwrap_or(value))?;
     if claimed != *crc && parts::composite(used, algorithm) != Some(claimed) {

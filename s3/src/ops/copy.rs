@@ -176,7 +176,7 @@ async fn stage(call: &Call, source: &Source, range: Range<u64>) -> Result<Option
     screened(call, writer.finish().await).await.map(Some)
 }
 
-/// Reads a range that has been copied. The end of that also notices a change during the copy.
+/// Hashes a range of the source after it was copied. The read also fails if the source has changed meanwhile.
 async fn digests_of(source: Source, range: Range<u64>, algorithm: Option<Algorithm>) -> Result<Digests> {
     let mut hashing = Hashing::new(Algorithm::to_keep(algorithm), algorithm, range.end - range.start);
     let mut data = source.read(range);
@@ -186,7 +186,7 @@ async fn digests_of(source: Source, range: Range<u64>, algorithm: Option<Algorit
     Ok(hashing.finish().await)
 }
 
-/// Notes about the data go with the data.
+/// Copies the attributes that describe the data: its SHA and its part sizes.
 fn keep_notes(attributes: &mut Attributes, source: &Source) {
     for note in [Note::Sha, Note::PartSizes] {
         note.add(attributes, note.get(&source.attributes).filter(|_| source.info.tag.is_some()));

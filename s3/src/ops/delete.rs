@@ -75,7 +75,7 @@ pub async fn many(call: Call, body: &mut RawBody) -> Result<Answer> {
     Ok(Answer::xml(xml))
 }
 
-/// The result for each key. After an error of the whole, some may have been deleted.
+/// The result for each key. If the call as a whole fails, some keys may have been deleted.
 async fn delete_all(call: &Call, keys: &[&str], items: &[Fields]) -> Result<Vec<Result<()>>> {
     let mut results: Vec<Result<()>> = keys.iter().zip(items).map(|(key, item)| check(key, item)).collect();
     let (conditional, plain): (Vec<usize>, Vec<usize>) =

@@ -22,7 +22,7 @@ const PAUSES: [Duration; 2] = [Duration::from_millis(25), Duration::from_millis(
 pub async fn object(call: Call) -> Result<Answer> {
     for pause in PAUSES {
         match attempt(&call).await {
-            // A mount has changed it, and nothing has been sent yet.
+            // A mount has changed the object, and nothing has been sent yet.
             Err(error) if error.kind == Kind::SlowDown => tokio::time::sleep(pause).await,
             done => return done,
         }
@@ -67,7 +67,7 @@ async fn attempt(call: &Call) -> Result<Answer> {
     let range = range.unwrap_or(0..length);
     let count = range.end - range.start;
     if needs_data && count > 0 {
-        // Until the first bytes are there, an error can still be an answer.
+        // Read the first bytes before sending headers, so that an early failure still gets an error response.
         let mut data = source.read(range);
         let first = data.try_next().await?;
         answer.content = Content::Data(count, stream::iter(first.map(Ok)).chain(data).boxed());

@@ -37,7 +37,7 @@ impl<'a> Query<'a> {
         Ok(Query { prefix, delimiter, most: head.page_size(most, ITEMS_MAX)?, is_encoded })
     }
 
-    /// A key as the client wants it written.
+    /// URL-encodes a key if the client has requested that.
     pub fn encoded<'k>(&self, key: &'k str) -> Cow<'k, str> {
         if self.is_encoded { utf8_percent_encode(key, IN_PATH).into() } else { key.into() }
     }

@@ -17,7 +17,7 @@ use futures::TryStreamExt;
 use std::collections::BTreeSet;
 use std::pin::pin;
 
-/// Number of uploads about which the masters are asked at once.
+/// Number of concurrent lookups while listing uploads.
 const ASKED_AT_ONCE: usize = 16;
 const ORIGIN: &str = "<Initiator><ID>cairn</ID><DisplayName>cairn</DisplayName></Initiator><StorageClass>STANDARD</StorageClass>";
 
@@ -25,7 +25,8 @@ pub async fn parts(call: Call) -> Result<Answer> {
     let most = call.head.page_size("max-parts", ITEMS_MAX)?;
     let marker = call.head.param_number("part-number-marker")?.unwrap_or(0).min(PARTS_MAX.into());
     let upload = Upload::open(&call).await?;
-    // Names go on with `-` after the number, which comes before `.`.
+    // In a part's name `-` follows the number. `.` sorts after it, so this skips all versions of the marker's
+    // part.
     let all: Vec<Part> = upload.files(&format!("{marker:05}.")).await?.iter().filter_map(Part::of).collect();
     let versions = all.chunk_by(|a, b| a.number == b.number);
     let mut newest =
@@ -72,7 +73,7 @@ pub async fn uploads(call: Call) -> Result<Answer> {
     Ok(Answer::xml(xml))
 }
 
-/// The keys and IDs after the markers, and one more than a page has. A group of keys has no ID.
+/// The first `query.most + 1` keys and upload IDs after the markers. A common prefix has no ID.
 async fn first_uploads(
     call: &Call,
     query: &Query<'_>,

@@ -36,7 +36,7 @@ pub async fn object(
     Ok(success(&call, &fields, &etag(key, &info)))
 }
 
-/// Makes the file durable, if it has data and is what the form says. It has `most` bytes at most.
+/// Receives the form's file, verifies it and stages it durably, unless it is empty. `most` bounds its length.
 async fn receive(
     call: &Call,
     mut form: Form<'_>,

@@ -16,7 +16,7 @@ use common::{Code, Refusal};
 
 /// Maximum size of a body, and of a part.
 pub const BODY_BYTES_MAX: u64 = 5 << 30;
-/// For less data, asking the masters first costs more than storing it in vain.
+/// Smaller bodies skip the early check with the masters, which would cost more than storing them in vain.
 pub const ASK_FIRST_BYTES_MIN: u64 = 1 << 20;
 
 pub async fn object(call: Call, body: &mut RawBody) -> Result<Answer> {
@@ -34,7 +34,7 @@ pub async fn object(call: Call, body: &mut RawBody) -> Result<Answer> {
     Ok(with_checksum(Answer::ok().with("etag", etag(key, &info)), &digests, algorithm))
 }
 
-/// Gives the request's key to data that was received in one piece.
+/// Commits the staged data of a single-part upload under the request's key.
 pub async fn publish(
     call: &Call,
     commit: &Commit<'_>,
@@ -61,7 +61,7 @@ pub async fn part(call: Call, body: &mut RawBody) -> Result<Answer> {
     Ok(with_checksum(Answer::ok().with("etag", etag_of_md5(&digests.md5)), &digests, algorithm))
 }
 
-/// Makes the data of a body durable, if it has any and is what the request says.
+/// Receives a body, verifies it and stages it durably, unless it is empty.
 async fn receive(
     call: &Call,
     body: &mut RawBody,
@@ -86,8 +86,8 @@ async fn receive(
     Ok((Some(screened(call, writer.finish().await).await?), digests))
 }
 
-/// The result of storing data, which the gateway does by its own rights. A refusal must not tell an S3 key
-/// what lies outside its directory.
+/// Redacts the error of a write made with the gateway's own rights, so that it reveals nothing outside the S3
+/// key's directory.
 pub async fn screened<T>(call: &Call, stored: client::Result<T>) -> Result<T> {
     if matches!(stored, Err(client::Error::Refused(_))) {
         call.present(call.key()).await?;

@@ -92,7 +92,7 @@ impl Op {
         op.ok_or_else(|| Kind::MethodNotAllowed.because(format!("{} has no meaning here", head.method)))
     }
 
-    /// Whether its answer says how the data is encrypted.
+    /// Whether the response reports server-side encryption.
     pub fn tells_encryption(self) -> bool {
         self.moves_one_object()
             || matches!(

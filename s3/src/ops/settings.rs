@@ -26,9 +26,9 @@ const AES256: &str = "<Rule><ApplyServerSideEncryptionByDefault><SSEAlgorithm>AE
     </ApplyServerSideEncryptionByDefault></Rule>";
 
 pub struct Setting {
-    /// The parameter that asks for it.
+    /// The query parameter that selects this setting.
     pub name: &'static str,
-    /// The root and the content of a document, or an error.
+    /// The response when the setting is not configured: a document's root and content, or an error.
     unset: std::result::Result<(&'static str, &'static [&'static str]), Kind>,
 }
 
@@ -98,7 +98,7 @@ fn named(call: &Call) -> &'static Setting {
     setting.expect("the route has found it")
 }
 
-/// Whether the ACL has a grant for everybody. That of a bucket never has, since it would allow listings.
+/// Whether the ACL has a grant for everybody. A bucket's ACL never has, since it would allow listings.
 async fn has_public_acl(call: &Call) -> Result<bool> {
     Ok(!call.key().is_empty() && is_public(&call.shared, &call.target).await?)
 }
@@ -171,7 +171,7 @@ fn asks_for_public_acl(head: &Head, document: &[u8]) -> Result<bool> {
 pub(super) async fn delete(call: Call) -> Result<Answer> {
     call.bucket.stat(b"").await?;
     match named(&call).name {
-        // These clients want to end an access, which would go on.
+        // Reporting success would mislead: the access comes from the gateway's options and would continue.
         "cors" if !call.shared.cors.is_off() => Err(not_implemented(CORS_RULES)),
         "policy" if is_public(&call.shared, &call.target).await? => Err(not_implemented(POLICIES)),
         _ => Ok(Answer::no_content()),

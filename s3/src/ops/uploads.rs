@@ -55,15 +55,14 @@ impl Upload {
         let put = || self.directory.put(name.as_bytes(), content(staged), Put::default());
         let mut added = put().await;
         if matches!(&added, Err(error) if error.code() == Some(Code::QuotaExceeded)) {
-            // Even if there is nothing to delete, a request for another part may just have made room.
+            // Even if there is nothing to delete, a request for another part may just have freed space.
             self.drop_superseded().await?;
             added = put().await;
         }
         added.map_err(|error| of_upload(Error::of_change(error)))
     }
 
-    /// Deletes the parts that were sent again with other data. They stay as long as the
-    /// quota allows, since a late request can be the last one although the client has chosen another.
+    /// Deletes the parts that were sent again with other data. Done only when the quota is exceeded: the newest version may come from a delayed request, and the client may choose an older one.
     async fn drop_superseded(&self) -> Result<()> {
         let deletion = |file: Listed| Deletion::Key {
             key: file.key.into(),
@@ -71,11 +70,11 @@ impl Upload {
         };
         let deletions: Vec<Deletion> =
             parts::superseded(&self.files("").await?).into_iter().map(deletion).collect();
-        // Another request may have deleted some of them, which makes room just the same.
+        // Another request may have deleted some of them, which frees the space just the same.
         self.directory.delete(deletions).await.map(drop).map_err(|error| of_upload(error.into()))
     }
 
-    /// Its files in the order of their names, from the first one after `after`.
+    /// The upload's files in the order of their names, from the first one after `after`.
     pub async fn files(&self, after: &str) -> Result<Vec<Listed>> {
         let files = self.directory.list(b"", after.as_bytes(), true).take(FILES_MAX + 1);
         let files: Vec<Listed> = files.try_collect().await.map_err(|error| of_upload(error.into()))?;
@@ -88,7 +87,7 @@ impl Upload {
 }
 
 /// Whether the request's S3 key, which has a right to the key of this upload, may use the upload. An upload
-/// does not follow a renamed directory, so its key can now lead to a stranger. Hence it is only for the S3 key
+/// does not follow a renamed directory, so its object key may now lie in another user's directory. Hence it is only for the S3 key
 /// that has begun it, and for those that have a right to the whole bucket.
 pub(super) async fn is_shared(call: &Call, upload: &Attributes) -> client::Result<bool> {
     let by = Note::UploadBy.get(upload).and_then(|number| number.parse().ok()).map(ClientNumber);

@@ -26,7 +26,7 @@ use std::pin::pin;
 /// Maximum size of all that comes before the data of the file, and of all that follows it.
 const FIELDS_BYTES_MAX: usize = 32 * 1024;
 const FIELDS_MAX: usize = 100;
-/// As in RFC 2046.
+/// The limit of RFC 2046.
 const BOUNDARY_BYTES_MAX: usize = 70;
 /// In the field `key`, this stands for the name of the file.
 const FILE_NAME: &str = "${filename}";
@@ -70,7 +70,7 @@ impl Fields {
         Ok(())
     }
 
-    /// The head of a put that asks for the same. Nothing signs the headers of the form's own request, so of
+    /// The head of the equivalent PutObject request. Nothing signs the headers of the form's own request, so of
     /// these only the host is kept, for the address in the answer.
     pub fn head(&self, request: &Head) -> Result<Head> {
         let mut headers = HeaderMap::new();
@@ -104,7 +104,7 @@ impl Fields {
 /// arrived, and would search for the end of a header without a limit.
 struct Feeder<'a> {
     body: BoxStream<'a, Result<Bytes>>,
-    /// What has been received, but not given to the parser.
+    /// Bytes received but not yet given to the parser.
     rest: Bytes,
     to_parser: UnboundedSender<std::result::Result<Bytes, Infallible>>,
     /// How many more bytes the parser may get.

@@ -16,7 +16,7 @@ use std::sync::Arc;
 pub struct Public(Vec<(String, ClientNumber)>);
 
 impl Public {
-    /// Finds the S3 keys with these names or access key IDs. The error is one that does not exist.
+    /// Finds the S3 keys with these names or access key IDs. The error is the first name that is not found.
     pub fn bind(keys: &Keys, wanted: &[String]) -> std::result::Result<Public, String> {
         let bound = wanted.iter().map(|wanted| {
             let key = keys.named(wanted).ok_or_else(|| wanted.clone())?;
@@ -30,7 +30,7 @@ impl Public {
         self.0.is_empty()
     }
 
-    /// Those that have not been removed.
+    /// The public S3 keys that still exist.
     fn present(&self, keys: &Keys) -> Result<Vec<Arc<S3Key>>> {
         let mut present = vec![];
         for (id, number) in &self.0 {
@@ -40,7 +40,8 @@ impl Public {
     }
 }
 
-/// Snapshots keep what was deleted so that nobody should see it any more.
+/// Whether the key lies in a snapshot. Snapshots are never public: they keep objects that were deleted to
+/// withdraw them.
 pub fn is_in_snapshot(target: &Target) -> bool {
     target.key.split('/').any(|name| name.as_bytes() == SNAPSHOT_DIR)
 }
@@ -48,7 +49,7 @@ pub fn is_in_snapshot(target: &Target) -> bool {
 /// The S3 key by whose rights an unsigned request is answered.
 pub async fn reader(shared: &Shared, target: &Target) -> Result<Arc<S3Key>> {
     let mut keys = shared.public.present(&shared.keys)?;
-    // The last one needs no question of its own, because the masters check the read itself.
+    // The last key needs no separate check, because the masters authorize the read itself.
     let last = keys.pop().ok_or_else(not_public)?;
     Ok(first_with_right(shared, keys, target).await?.unwrap_or(last))
 }
@@ -74,7 +75,7 @@ async fn first_with_right(
     Ok(None)
 }
 
-/// An error as a stranger may see it: without the paths and addresses of the cluster.
+/// Redacts the cluster's paths and addresses from an error for an anonymous caller.
 pub fn screened(error: Error) -> Error {
     match error.kind {
         Kind::AccessDenied | Kind::NoSuchBucket => not_public(),

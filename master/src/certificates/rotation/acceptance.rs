@@ -11,7 +11,8 @@ use futures::future::join_all;
 use master_core::members::{Member, Members};
 use std::time::{Duration, Instant};
 
-/// How long a request waits for its turn, and in its turn. Then it is refused, and the caller repeats it.
+/// Timeout for acquiring the lock, and again for the check itself. The request is then refused, and the
+/// caller retries.
 const LIMIT: Duration = Duration::from_secs(4);
 /// After this time a majority is enough: one master that cannot write its file must not keep everybody out.
 const ALL_WITHIN: Duration = Duration::from_secs(2);
@@ -20,7 +21,7 @@ const DIAL_LIMIT: Duration = Duration::from_secs(2);
 /// Pause between two attempts.
 const AGAIN: Duration = Duration::from_millis(20);
 
-/// The authorities of the state when the masters were last found to have followed it.
+/// The trusted authorities at the time when the masters' credentials were last found to be up to date.
 #[derive(Default)]
 pub struct Acceptance(tokio::sync::Mutex<Vec<PublicKey>>);
 
@@ -29,12 +30,12 @@ impl Acceptance {
     /// sign before it waits for anything else.
     ///
     /// # Errors
-    /// They do not yet, or this master leads no more.
+    /// The wait timed out, or this master is no longer the leader.
     pub async fn wait(&self, master: &Master) -> Result<(), Refusal> {
         let why = "the masters have not followed the rotation yet; their logs say why";
         let late = |_| Refusal::new(Code::Unavailable, why);
-        // One request at a time calls the other masters, and has the whole time for that: otherwise none of
-        // a queue of them would last until `ALL_WITHIN`.
+        // One request at a time probes the other masters, with a fresh timeout: otherwise no queued request
+        // would last until `ALL_WITHIN`.
         let mut followed = tokio::time::timeout(LIMIT, self.0.lock()).await.map_err(late)?;
         tokio::time::timeout(LIMIT, Self::until_followed(master, &mut followed)).await.map_err(late)?
     }
@@ -64,7 +65,7 @@ impl Acceptance {
     }
 }
 
-/// A caller that shows and trusts what a new member would. The masters do not know its key, so it can do
+/// A probe identity, with the kind of certificate that a new member would get. The masters do not know its key, so it can do
 /// nothing that this master could not.
 fn trial_member(master: &Master) -> Result<Introduction, Refusal> {
     let unusable = |error: String| Refusal::new(Code::Unavailable, format!("the authority's key: {error}"));
@@ -89,8 +90,9 @@ async fn accepts(master: &Member, who: &Introduction) -> bool {
     master.live && Conn::dial_as(&master.addr, who, Expected::Master, DIAL_LIMIT).await.is_ok()
 }
 
-/// Whether the leader may sign although these masters have not followed. A majority must have: then, whoever
-/// leads next, some master accepts the member and names the leader, which the member asks until it follows.
+/// Whether the leader may sign although the masters in `lacking` reject new certificates. A majority must
+/// accept them: then some master can always redirect the new member to the next leader, where the member
+/// retries.
 fn are_enough(group: &Members, lacking: &[u64], waited: Duration) -> bool {
     let voters = || group.all.iter().filter(|(_, member)| member.votes);
     let has_majority = 2 * voters().filter(|(id, _)| !lacking.contains(id)).count() > voters().count();

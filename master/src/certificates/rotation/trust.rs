@@ -16,12 +16,13 @@ pub fn is_state_older(own: &[PublicKey], trusted: &[PublicKey]) -> bool {
     latest.is_none_or(|at| trusted[at..].iter().any(|key| !own.contains(key)))
 }
 
-/// The authorities that the credential has and the state has not, and since when.
+/// Authorities that the state has retired but the credential still trusts, each with the time when that was
+/// noticed.
 #[derive(Default)]
 pub struct Ended(BTreeMap<PublicKey, Instant>);
 
 impl Ended {
-    /// The authorities that the credential shall have now.
+    /// The authorities that the credential should trust now.
     pub fn accepted(&mut self, own: &[PublicKey], trusted: &[PublicKey], now: Instant) -> Vec<PublicKey> {
         self.0.retain(|key, _| own.contains(key));
         let ended = own.iter().filter(|key| !trusted.contains(key));

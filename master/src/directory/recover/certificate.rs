@@ -11,7 +11,7 @@ use std::path::PathBuf;
 /// Where the certificate of a new master comes from, if the recovered state has no private key. Backups have none.
 #[derive(Clone, Debug, Default)]
 pub enum Source {
-    /// Nothing is left.
+    /// No source was given.
     #[default]
     Nothing,
     /// The credential file of a lost master.
@@ -20,9 +20,8 @@ pub enum Source {
     NewAuthority,
 }
 
-/// What the new master needs in a cluster with certificates.
+/// The credential of a recovered master in a cluster with certificates.
 pub struct Certificate {
-    /// Its credential file.
     pub file: CredentialFile,
     /// Signs for chunkservers that join again.
     pub joining: Option<Authority>,
@@ -30,7 +29,7 @@ pub struct Certificate {
 }
 
 impl Certificate {
-    /// Signs one with the private key in the recovered state. Without one, the new master shows the certificate of a
+    /// Signs a certificate with the private key in the recovered state. Without one, the new master shows the certificate of a
     /// lost master until the rotation ends that the recovery begins. `None` in an open cluster.
     ///
     /// # Errors
@@ -79,7 +78,8 @@ impl Certificate {
         let cluster = credential.cluster();
         ensure!(cluster == config.cluster_id(), "{} is of another cluster, {cluster}", from.display());
         ensure!(lost != id, "id: one that no master of this cluster had");
-        // After a backup from before a rotation, chunkservers show certificates that only the file explains.
+        // If the backup predates a rotation, only the file has the authority that signed the chunkservers'
+        // certificates.
         let known = state.access().trusted();
         if credential.authorities().iter().any(|authority| !known.contains(authority)) {
             state.trust(credential.authorities());

@@ -11,7 +11,7 @@ use maud::{Markup, html};
 
 /// The main page shows this many events, and as many clients.
 const FIRST: usize = 5;
-/// Most clients on their own page.
+/// Maximum number of rows on the clients page.
 const CLIENTS_MAX: usize = 200;
 /// A point in a chart of the day stands for this many minutes.
 const POINT_MINUTES: usize = 5;
@@ -88,7 +88,6 @@ pub fn latest_events(events: &[Event]) -> Markup {
     }
 }
 
-/// The page about events.
 pub fn events_page(events: &Result<Vec<Event>, String>) -> String {
     let content = html! {
         section {
@@ -116,7 +115,6 @@ pub fn busiest_clients(clients: &[ClientLoad]) -> Markup {
     }
 }
 
-/// The page about clients.
 pub fn clients_page(clients: &Result<Vec<ClientLoad>, String>) -> String {
     let content = html! {
         section {

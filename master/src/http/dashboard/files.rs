@@ -33,7 +33,7 @@ fn steps(path: &[u8]) -> Vec<(String, Vec<u8>)> {
     parts.scan(vec![], step).collect()
 }
 
-/// The path, with a link to each directory above.
+/// Breadcrumbs: the path, with a link to each ancestor.
 fn way(path: &[u8]) -> Markup {
     let steps = steps(path);
     html! {
@@ -111,7 +111,7 @@ fn link(path: &[u8]) -> String {
     format!("/files?path={}", percent_encode(path, ESCAPED))
 }
 
-/// The path in the query of such an address; `None` if it names none.
+/// Extracts the path from the query string of a URL made by `link`.
 pub fn path_in(query: &str) -> Option<Vec<u8>> {
     let encoded = query.split('&').find_map(|part| part.strip_prefix("path="))?;
     Some(percent_decode_str(encoded).collect())

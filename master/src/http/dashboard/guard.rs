@@ -10,7 +10,7 @@ use std::path::Path;
 /// Somebody who may see the dashboard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Visitor {
-    /// It has the password, or it could read this master's credential file.
+    /// The visitor has the password, or is a user who could read this master's credential file.
     Trusted,
     /// Another user of this machine.
     Local,
@@ -66,8 +66,7 @@ fn owners(table: &str, from: u16, to: u16) -> Vec<u32> {
     table.lines().filter_map(owner).collect()
 }
 
-/// Whether a request comes from this machine, and was meant for it. A page of another site can lead its own host name
-/// to this machine, and would then be allowed to read the response.
+/// Whether a request comes from this machine, and was meant for it. The `Host` check prevents DNS rebinding, by which another site could read the response.
 fn is_from_here(request: &Request, own: IpAddr) -> bool {
     let from = request.from.ip().to_canonical();
     let is_address = |host: &str| {
@@ -91,7 +90,7 @@ fn has_token(request: &Request, token: &str) -> bool {
         let colon = decoded.iter().position(|byte| *byte == b':')?;
         scheme.eq_ignore_ascii_case("Basic").then(|| decoded[colon + 1..].to_vec())
     };
-    // The time to compare hashes says nothing of the token.
+    // Comparing hashes keeps the timing from leaking the token.
     password().is_some_and(|password| hash_of(&Secret(password)) == hash_of(&Secret(token.into())))
 }
 

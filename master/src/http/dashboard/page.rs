@@ -1,4 +1,4 @@
-//! Turns what the dashboard shows into HTML. `maud` escapes all texts, and names of files are texts.
+//! Renders the dashboard as HTML. `maud` escapes all strings, including file names.
 
 use super::view::{Found, Safety, Unknown, View, safety, title_of};
 use super::{NO_NAMES, activity, files};
@@ -17,7 +17,7 @@ const NEW_MS: u64 = 60_000;
 /// Maximum number of stores in the table.
 const STORES_MAX: usize = 200;
 
-/// The pages to which the header leads.
+/// The pages in the navigation bar.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Tab {
     Overview,
@@ -293,7 +293,8 @@ pub fn fill(used: u64, capacity: u64) -> Markup {
     }
 }
 
-/// How much is coded, and what waits for which reason. It is empty if erasure coding is not used.
+/// Erasure-coded bytes, and the chunks that wait for conversion, by reason. Empty if erasure coding is not
+/// used.
 fn erasure(ErasureReport { coded, waiting, .. }: &ErasureReport) -> Markup {
     html! {
         @if coded.chunks > 0 {
@@ -311,7 +312,7 @@ fn erasure(ErasureReport { coded, waiting, .. }: &ErasureReport) -> Markup {
     }
 }
 
-/// Whose bytes take the space, as in `cairn df`.
+/// Used space by category, as in `cairn df`.
 fn accounts(&Accounts { unfinished, files, open, trash, snapshots }: &Accounts) -> Markup {
     let all = [
         ("Files", files),

@@ -1,4 +1,4 @@
-//! Asks the leading master for what the dashboard shows, as any client does. So every master shows the same.
+//! Fetches the dashboard's data from the leader like any client, so that all masters show the same page.
 
 use super::view::{ChunkRow, Files, FilesView, Found, Named, Unknown, View, Work};
 use crate::server::Master;
@@ -19,21 +19,21 @@ use tokio::sync::Mutex;
 
 /// Time limit for the answers of the leading master.
 const LIMIT: Duration = Duration::from_secs(3);
-/// Pages that are open at the same time share what was found within this time.
+/// How long the main page's data is cached, so that open browsers share one fetch.
 const KEPT: Duration = Duration::from_secs(1);
-/// The sizes in the root directory are asked for in this interval, since the answer goes through all its entries.
+/// How long the sizes in the root directory are cached. The query scans all its entries.
 const LARGEST_KEPT: Duration = Duration::from_secs(10);
-/// The main page shows this many of them, and at most as many events.
+/// Number of largest entries, and of events, on the main page.
 const FIRST: u32 = 5;
-/// Most events on their page.
+/// Maximum number of rows on the events page.
 const EVENTS_MAX: u32 = 200;
-/// Servers on which an administrator works are asked for in this interval, since the answer counts their chunks.
+/// How long the list of servers in drain or maintenance is cached. The query counts their chunks.
 const WORKS_KEPT: Duration = Duration::from_secs(10);
 /// Maximum number of entries or chunks on a page.
 const ITEMS_MAX: u32 = 1000;
 const _: () = assert!(ITEMS_MAX <= LIST_PAGE_MAX && ITEMS_MAX <= LAYOUT_PAGE_MAX);
 
-/// The last answers of the masters.
+/// Cached replies of the leader.
 #[derive(Default)]
 struct Last {
     view: Kept<Arc<View>>,
@@ -44,7 +44,7 @@ struct Last {
     headless: Option<Instant>,
 }
 
-/// An answer, and until when it is shown.
+/// A cached value with its expiry time.
 struct Kept<T>(Option<(Instant, T)>);
 
 impl<T> Default for Kept<T> {
@@ -64,7 +64,7 @@ impl<T: Clone> Kept<T> {
     }
 }
 
-/// The leading master.
+/// Fetches and caches the dashboard's data from the leader.
 pub struct Source {
     id: u64,
     cluster: String,
@@ -101,7 +101,7 @@ impl Source {
 
     /// The content of the main page.
     pub async fn view(&self, addrs: &[String]) -> Arc<View> {
-        // Others wait here for what the first one finds.
+        // Concurrent requests wait here and reuse the first one's result.
         let mut last = self.last.lock().await;
         if let Some(view) = last.view.get() {
             return view;
@@ -148,7 +148,7 @@ impl Source {
         let details = MasterRequest::StoreDetails { after: StoreId(0), limit: LIST_PAGE_MAX };
         let hosts = match self.ask(details).await {
             Ok(MasterReply::StoreDetails(details)) => details,
-            // Not all masters know them yet.
+            // Not all masters support store details yet.
             _ => vec![],
         };
         let erasure = match self.ask(MasterRequest::Erasure { path: b"/".to_vec() }).await {
@@ -200,7 +200,7 @@ impl Source {
             return unexpected();
         };
         let drains = drains.into_iter().map(|item| (item.server, Work::Drain));
-        // After its end, a server counts like any other.
+        // A server whose maintenance has expired counts as a normal one.
         let maintained = maintained.into_iter().filter(|item| item.left_ms > 0);
         let works = drains.chain(maintained.map(|item| (item.server, Work::Maintenance)));
         Ok(kept.put(works.collect(), WORKS_KEPT))
@@ -262,7 +262,7 @@ impl Source {
                 if let Ok(entries) = self.largest(path, ITEMS_MAX).await {
                     return Ok(Files::Directory { more: attr.count > entries.len() as u64, entries });
                 }
-                // It is in a snapshot, or the leader is of an earlier build.
+                // The directory is in a snapshot, or the leader is of an earlier build.
                 let request = MasterRequest::List { path: path.into(), after: vec![], limit: ITEMS_MAX };
                 let MasterReply::Entries { entries, more } = self.ask(request).await? else {
                     return unexpected();

@@ -13,7 +13,7 @@ use common::wire::space::{Accounts, SizedEntry};
 use common::{ChunkHandle, ErasureCode, ServerId, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Number of minutes after which the rate of writes tells for how long space lasts.
+/// Minutes of load history needed to estimate how long the free space lasts.
 const RATE_MINUTES: usize = 10;
 
 /// The main page.
@@ -21,7 +21,6 @@ const RATE_MINUTES: usize = 10;
 pub struct View {
     /// The master that has made the page.
     pub master: u64,
-    /// The id of the cluster.
     pub cluster: String,
     /// The leading master's report, or the reason why there is none.
     pub found: Result<Found, Unknown>,
@@ -39,16 +38,16 @@ pub struct Unknown {
 /// An administrator's work on a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Work {
-    /// It is in maintenance, so it may be down.
+    /// The server is in maintenance, so it may be down.
     Maintenance,
-    /// Its chunks are moved to other servers.
+    /// The server's chunks are moved to other servers.
     Drain,
 }
 
 /// The leading master's report on the cluster.
 #[derive(Clone, Debug, Default)]
 pub struct Found {
-    /// Its id, if it is known.
+    /// The leader's id, if known.
     pub leader: Option<u64>,
     /// All masters: id, address, and whether it votes.
     pub masters: Vec<(u64, String, bool)>,
@@ -58,19 +57,19 @@ pub struct Found {
     pub stores: Vec<StoreInfo>,
     /// Host names of stores.
     pub hosts: BTreeMap<StoreId, String>,
-    /// Servers on which an administrator works.
+    /// Servers that are draining or in maintenance.
     pub works: BTreeMap<ServerId, Work>,
     /// The last two reports of the stores.
     pub latest: Vec<StoreHistory>,
     /// The load of the last day, each minute with its age.
     pub minutes: Vec<(u32, Minute)>,
-    /// Whose bytes take the space.
+    /// Used space by category: files, trash, snapshots and so on.
     pub accounts: Option<Accounts>,
     /// The parts that not every visitor may see.
     pub named: Option<Named>,
     /// Under-replicated chunks: the first ones, and their number.
     pub repairs: (Vec<RepairItem>, u64),
-    /// What is coded, and what waits for that.
+    /// Erasure-coded data, and the chunks that wait for conversion.
     pub erasure: ErasureReport,
 }
 
@@ -101,40 +100,33 @@ impl View {
 /// A chunk of a file.
 #[derive(Clone, Debug)]
 pub struct ChunkRow {
-    /// The chunk.
     pub handle: ChunkHandle,
-    /// Where it begins in the file.
+    /// Offset of the chunk in the file.
     pub start: u64,
-    /// Its length in bytes.
     pub length: u64,
-    /// Its code, if it is coded.
+    /// The erasure code; `None` for a replicated chunk.
     pub code: Option<ErasureCode>,
-    /// Its stores: in the order of their strips if it is coded, otherwise with the primary first. A hole has none.
+    /// The chunk's stores: in the order of their strips if it is coded, otherwise with the primary first. A hole has none.
     pub stores: Vec<StoreId>,
 }
 
 /// A page of a directory, or the chunks of a file.
 #[derive(Clone, Debug)]
 pub struct FilesView {
-    /// The path.
     pub path: Vec<u8>,
     /// The file or directory, or the reason why it is not shown.
     pub found: Result<Files, String>,
 }
 
-/// A file or directory.
 #[derive(Clone, Debug)]
 pub enum Files {
-    /// A directory.
     Directory {
         /// The largest entries; in a snapshot, the first ones.
         entries: Vec<SizedEntry>,
-        /// Whether there are more.
+        /// Whether the directory has further entries.
         more: bool,
     },
-    /// A file.
     File {
-        /// Its length in bytes.
         length: u64,
         /// The first chunks.
         chunks: Vec<ChunkRow>,

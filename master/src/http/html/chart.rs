@@ -8,38 +8,36 @@ const SIZE: (f64, f64) = (1000.0, 100.0);
 /// The style sheet has this many colours for lines.
 const COLOURS: usize = 6;
 
-/// A line in a chart.
 #[derive(Clone, Debug, Default)]
 pub struct Line {
-    /// Its name in the legend.
+    /// The label in the legend.
     pub name: String,
-    /// A figure that follows the name.
+    /// A summary value, shown after the name in the legend.
     pub figure: String,
-    /// Its values from left to right, at equal distances. `None` makes a gap.
+    /// The values from left to right, at equal distances. `None` makes a gap.
     pub values: Vec<Option<f64>>,
 }
 
 /// A moment or a period in a chart.
 #[derive(Clone, Debug)]
 pub struct Mark {
-    /// Where it begins, from 0 at the left to 1 at the right.
+    /// Start position, from 0 at the left edge to 1 at the right.
     pub from: f64,
-    /// Where it ends.
+    /// End position, on the same scale as `from`.
     pub to: f64,
     /// `failure`, `repair`, `pause` or `step`: its name in the legend, and its class in the style sheet.
     pub kind: &'static str,
-    /// Browsers show this at the pointer.
+    /// The tooltip.
     pub text: String,
 }
 
 /// Lines with the same unit.
 #[derive(Clone, Debug, Default)]
 pub struct Chart {
-    /// What it shows, with the unit.
+    /// The quantity shown, with its unit.
     pub title: String,
-    /// The lines.
     pub lines: Vec<Line>,
-    /// They lie behind the lines.
+    /// Drawn behind the lines.
     pub marks: Vec<Mark>,
     /// The labels of the horizontal axis, at equal distances from its left end to its right one.
     pub ticks: Vec<String>,

@@ -2,7 +2,7 @@
 
 pub use common::units::{format_bytes as bytes, printable as name};
 
-/// A time in nanoseconds since 1970.
+/// Formats a time given in nanoseconds since 1970.
 pub fn time(wall_ns: i64) -> String {
     chrono::DateTime::from_timestamp_nanos(wall_ns).format("%Y-%m-%d %H:%M:%S UTC").to_string()
 }
@@ -47,7 +47,7 @@ pub fn number(value: f64) -> String {
     }
 }
 
-/// A number of things.
+/// Formats a count with the singular or plural noun.
 pub fn counted(number: u64, one: &str, more: &str) -> String {
     format!("{} {}", whole(number), if number == 1 { one } else { more })
 }

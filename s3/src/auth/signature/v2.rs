@@ -70,7 +70,7 @@ impl Claim {
     }
 }
 
-/// The error for what needs version 4.
+/// The error for a request that needs signature version 4.
 pub fn too_weak(what: &str) -> Error {
     let remedy = "sign with version 4 (`signature_version = s3v4`)";
     Kind::AccessDenied.because(format!("a signature of version 2 does not allow {what}; {remedy}"))

@@ -20,7 +20,7 @@ pub struct Claim {
     stamp: String,
     signed_headers: String,
     signature: String,
-    /// What stands for the body.
+    /// The payload hash of the canonical request: a SHA-256, or a marker such as `UNSIGNED-PAYLOAD`.
     payload: String,
 }
 
@@ -116,7 +116,7 @@ impl Claim {
         })
     }
 
-    /// Without this, whoever has a URL for an upload could add `x-amz-copy-source`, and read another object.
+    /// Requires `host` and the `x-amz-*` headers to be signed. Otherwise whoever has a URL for an upload could add `x-amz-copy-source`, and read another object.
     fn check_coverage(&self, head: &Head) -> Result<()> {
         let signed: Vec<&str> = self.signed_headers.split(';').collect();
         // A name that is repeated would make a canonical request of any size.
@@ -125,7 +125,8 @@ impl Claim {
         {
             return Err(Kind::AccessDenied.because("signed headers must be named once, and in lower case"));
         }
-        // Two lines have the signature of one with a comma, and the first would name another object.
+        // Two header lines have the same signature as one line with a comma, but the first alone would name
+        // another object.
         if head.headers.get_all("x-amz-copy-source").iter().count() > 1 {
             return Err(Kind::AccessDenied.because("the request has more than one x-amz-copy-source"));
         }
@@ -187,7 +188,7 @@ pub fn signing_key(secret: &[u8], scope: &str) -> hmac::Key {
     })
 }
 
-/// Takes the same time wherever a signature is wrong.
+/// Verifies a signature in constant time.
 pub fn is_signature(key: &hmac::Key, text: &str, hex: &str) -> bool {
     HEXLOWER.decode(hex.as_bytes()).is_ok_and(|tag| hmac::verify(key, text.as_bytes(), &tag).is_ok())
 }
@@ -196,7 +197,7 @@ pub fn is_signature(key: &hmac::Key, text: &str, hex: &str) -> bool {
 #[derive(Clone)]
 pub struct ChunkSigner {
     key: hmac::Key,
-    /// Time and scope.
+    /// The timestamp and scope lines of the string to sign.
     context: String,
     previous: String,
 }

@@ -80,7 +80,7 @@ impl Tags {
         self.0.len()
     }
 
-    /// The value of the attribute, if there are tags. Only what must be is encoded, so that it stays small.
+    /// The value of the attribute, if there are tags. Uses minimal escaping to keep it small.
     pub fn note(&self) -> Option<String> {
         let encoded =
             |text: &str| text.replace('%', "%25").replace('&', "%26").replace('=', "%3D").replace('+', "%2B");

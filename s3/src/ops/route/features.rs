@@ -41,7 +41,7 @@ const SUBRESOURCES: &[(&[&str], &str)] = &[
     (&["versioning", "versions"], VERSIONS),
     (&["website"], WEBSITES),
 ];
-/// The same, for operations that the gateway has, though only with other methods or targets.
+/// Parameters that select a supported operation, but only with another method or target.
 const MISPLACED: [&str; 5] = ["attributes", "delete", "location", "uploadId", "uploads"];
 
 /// Refuses a parameter that the operation does not know. A read ignores one that means nothing in S3.
@@ -53,8 +53,8 @@ pub fn check_unknown_param(head: &Head, name: &str) -> Result<()> {
     }
 }
 
-/// Beginnings of headers, their values that ask for nothing, and what other values ask for. The first match
-/// counts.
+/// Unsupported headers: the name's prefix, the harmless values, and the feature that other values need. The
+/// first match counts.
 const HEADERS: &[(&str, &[&str], &str)] = &[
     ("x-amz-acl", &["private", "bucket-owner-full-control"], ACLS),
     ("x-amz-bucket-object-lock-enabled", &["false"], LOCKS),
@@ -81,14 +81,14 @@ const STORAGE_CLASSES: [&str; 8] = [
     "DEEP_ARCHIVE",
 ];
 
-/// What is true of an object already, so that a request may ask for it.
+/// Properties that an object has anyway, so that a request may ask for them.
 #[derive(Clone, Copy, Default)]
 pub struct Given {
     pub is_public: bool,
     pub is_encrypted: bool,
 }
 
-/// Refuses headers that ask for what the object would not get.
+/// Refuses headers that request an unsupported feature.
 pub fn check_headers(head: &Head, given: Given) -> Result<()> {
     for (name, value) in head.headers.iter().filter(|(_, value)| !value.is_empty()) {
         let is = |text: &str| value.as_bytes().eq_ignore_ascii_case(text.as_bytes());

@@ -12,9 +12,9 @@ use std::ops::RangeInclusive;
 /// The fields that cannot have a condition, because they are made from the policy.
 const OF_SIGNATURE: [&str; 4] = ["policy", "x-amz-signature", "awsaccesskeyid", "signature"];
 
-/// What a field must be.
+/// A policy's condition on one field: an exact value or a prefix.
 struct Condition {
-    /// In lower case.
+    /// The field's name in lower case.
     field: String,
     text: String,
     is_prefix: bool,
@@ -93,7 +93,7 @@ impl Policy {
         Ok(())
     }
 
-    /// Checks all but the file. `now` is in seconds since 1970.
+    /// Checks the expiry and the fields. `now` is in seconds since 1970.
     pub fn check(&self, fields: &Fields, bucket: &str, now: u64) -> Result<()> {
         let denied = |message: String| Err(Kind::AccessDenied.because(message));
         if u64::try_from(self.expiration).unwrap_or(0) < now {

@@ -8,7 +8,7 @@ use ring::hmac;
 
 pub struct FormClaim<'a> {
     pub key_id: String,
-    /// `None` in version 2.
+    /// The credential scope; `None` in signature version 2.
     scope: Option<String>,
     policy: &'a str,
     signature: &'a str,
