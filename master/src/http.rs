@@ -98,13 +98,13 @@ fn export(master: &Master, page: &mut Page) {
     if leads {
         let state = master.leader.state().clone();
         export_cluster(page, &state, &master.leader.live_stores(&state), master.leader.stamp_ns());
-        let waiting = master.leader.waiting_for_strips.lock().expect("never poisoned").clone();
+        let waiting = master.leader.waiting_for_strips.lock().clone();
         export_erasure(page, &state, &waiting.unwrap_or_default());
         page.add(&OLD_CERTIFICATES, &[], master.outdated_members(&state, master.rotates_to()).len());
-        let (repairs, _) = &*master.leader.repairs.lock().expect("never poisoned");
+        let (repairs, _) = &*master.leader.repairs.lock();
         let oldest_ms = repairs.iter().map(|item| item.ms).max().unwrap_or(0);
         page.add(&CLUSTER_REPAIR_AGE, &[], oldest_ms as f64 / 1e3);
-        if let Some(report) = &*master.last_health.lock().expect("never poisoned") {
+        if let Some(report) = &*master.last_health.lock() {
             export_problems(page, report);
         }
     }

@@ -27,10 +27,11 @@ use observations::Observations;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, Fatal, ForwardToLeader, LinearizableReadError, RaftError};
 use openraft::{ReadPolicy, ServerState};
+use parking_lot::{Mutex, RwLockReadGuard};
 use std::collections::BTreeSet;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, RwLockReadGuard};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
@@ -163,7 +164,7 @@ impl Leader {
 
     /// Locks the replicated state for reading. A query needs a successful `ensure_linearizable` first.
     pub fn state(&self) -> RwLockReadGuard<'_, Metadata> {
-        self.state.read().expect("never poisoned")
+        self.state.read()
     }
 
     /// Whether no other master can lead now, and the state contains every acknowledged change. A majority has
@@ -309,7 +310,7 @@ impl Leader {
     /// Runs one ReadIndex round after another. Each serves all requests that arrived before it began.
     async fn rounds(self: Arc<Self>) {
         loop {
-            let waiting = std::mem::take(&mut *self.waiting.lock().expect("never poisoned"));
+            let waiting = std::mem::take(&mut *self.waiting.lock());
             if waiting.is_empty() {
                 self.wake.notified().await;
                 continue;
@@ -339,7 +340,7 @@ impl Leader {
             return Ok(());
         }
         let (tell, told) = oneshot::channel();
-        self.waiting.lock().expect("never poisoned").push(tell);
+        self.waiting.lock().push(tell);
         self.wake.notify_one();
         told.await.unwrap_or(Err(UNAVAILABLE))
     }
@@ -438,7 +439,7 @@ impl Leader {
     /// The log's time. It continues from the last entry by the monotonic clock of this machine.
     pub fn stamp_ns(&self) -> u64 {
         let state_ns = self.state().clock_ns();
-        self.leadership.lock().expect("never poisoned").log_time_ns(self.now(), state_ns)
+        self.leadership.lock().log_time_ns(self.now(), state_ns)
     }
 
     // --- decisions by this master's clock ---------------------------------------------------
@@ -455,9 +456,9 @@ impl Leader {
     /// Resets the leader's volatile state if a new term has begun. Returns the term, if this master leads.
     pub fn begin_if_new(&self) -> Option<u64> {
         let term = self.leading_term()?;
-        if self.leadership.lock().expect("never poisoned").term() < term {
+        if self.leadership.lock().term() < term {
             let state = self.state();
-            let mut leadership = self.leadership.lock().expect("never poisoned");
+            let mut leadership = self.leadership.lock();
             leadership.begin_if_new(term, self.now(), state.clock_ns());
         }
         Some(term)
@@ -468,26 +469,26 @@ impl Leader {
     pub fn decide<T>(&self, decide: impl FnOnce(&mut Leadership, &Metadata, Time) -> T) -> T {
         self.begin_if_new();
         let state = self.state();
-        let mut leadership = self.leadership.lock().expect("never poisoned");
+        let mut leadership = self.leadership.lock();
         decide(&mut leadership, &state, self.now())
     }
 
     /// Lets mounts cache again the entries that a finished change affected.
     pub fn end_cache_mark(&self, term: u64, number: u64) {
-        self.leadership.lock().expect("never poisoned").caches.end_change(term, number);
+        self.leadership.lock().caches.end_change(term, number);
     }
 
     /// How long this process has been the leader in its current term.
     pub fn led_for(&self) -> Duration {
         self.begin_if_new();
-        let leadership = self.leadership.lock().expect("never poisoned");
+        let leadership = self.leadership.lock();
         Duration::from_nanos(leadership.leases.led_for(self.now()).0)
     }
 
     /// Time since the last heartbeat of the store with this lease.
     fn silent_for(&self, store: StoreId, session: SessionId) -> Duration {
         self.begin_if_new();
-        let leadership = self.leadership.lock().expect("never poisoned");
+        let leadership = self.leadership.lock();
         Duration::from_nanos(leadership.leases.silent_for(self.now(), store, session).0)
     }
 
@@ -539,7 +540,7 @@ impl Leader {
     pub fn on_holder_heard(&self, holder: ClientId, at: Instant) {
         self.begin_if_new();
         let at = self.time_of(at);
-        self.leadership.lock().expect("never poisoned").on_holder_heard(holder, at);
+        self.leadership.lock().on_holder_heard(holder, at);
     }
 
     /// The clients with lock delegations that lose them, and the next step for each.

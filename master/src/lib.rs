@@ -103,7 +103,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     let is_new = log.is_new();
     let (state, images, last_entry) =
         (state_machine.shared(), state_machine.images(), state_machine.last_entry());
-    if credentials.get().is_none() && state.read().expect("never poisoned").access().is_founded() {
+    if credentials.get().is_none() && state.read().access().is_founded() {
         bail!(directory::credential::lost(&config));
     }
     let cluster = config.cluster_id();

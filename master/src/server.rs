@@ -28,9 +28,10 @@ use load_history::Histories;
 use master_core::Metadata;
 use metrics::Counters;
 use openraft::async_runtime::watch::WatchReceiver;
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Bytes of an almost full Raft log that are reserved for the cluster itself. Neither clients nor events may
@@ -194,11 +195,11 @@ pub struct StoreUsage(Mutex<DiskUsage>);
 
 impl StoreUsage {
     pub fn record(&self, store: StoreId, capacity: u64, used: u64) {
-        self.0.lock().expect("never poisoned").insert(store, (capacity, used));
+        self.0.lock().insert(store, (capacity, used));
     }
 
     /// Removes and returns the reports since the last call.
     pub fn take(&self) -> DiskUsage {
-        std::mem::take(&mut self.0.lock().expect("never poisoned"))
+        std::mem::take(&mut self.0.lock())
     }
 }

@@ -197,7 +197,7 @@ fn claimed_ns(leader: &Leader) -> u64 {
 async fn expire(leader: &Leader) {
     // Clients could not report their files while there was no leader, or while the last one had no majority.
     let leads_long = leader.led_for() > Duration::from_millis(ORPHAN_UNEXTENDED_FULL_MS);
-    let wanted = *leader.space_requested.lock().expect("never poisoned");
+    let wanted = *leader.space_requested.lock();
     let is_space_needed = leads_long && wanted.is_some_and(|at| at.elapsed() < SPACE_NEEDED_FOR);
     let now_ns = expiry_ns(leader);
     let claimed_ns = claimed_ns(leader);

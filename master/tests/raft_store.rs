@@ -447,7 +447,7 @@ async fn a_master_stops_at_a_state_machine_version_that_it_does_not_know() {
         let entry = openraft::entry::RaftEntry::new(log_id(number as u64), payload);
         let applied = machine.apply(futures::stream::iter([Ok((entry, None))])).await;
         assert_eq!(applied.is_ok(), is_known, "{applied:?}");
-        assert_eq!(machine.shared().read().unwrap().rules(), RULES);
+        assert_eq!(machine.shared().read().rules(), RULES);
     }
 }
 

@@ -18,10 +18,11 @@ use common::{ClusterId, Code, Feature, PeerIdentity, Principal, PublicKey};
 use common_net::{Authority, Conn, Credential, CredentialFile, Plain, Token, join};
 use futures::future::try_join_all;
 use master_core::{AccessCommand, Command, Founder, Reply};
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How often a master checks for the file `founding`.
@@ -92,14 +93,13 @@ impl Closing {
             Principal::Server(_) | Principal::Client(_) => None,
         };
         let keys = founders.iter().filter_map(key_of_master).collect();
-        *self.signs.lock().expect("never poisoned") =
-            Some(Signing { authority, asked: BTreeSet::new(), keys });
+        *self.signs.lock() = Some(Signing { authority, asked: BTreeSet::new(), keys });
         Ok(())
     }
 
     /// Grants or withdraws a master's permission to request a certificate.
     fn set_asked(&self, id: u64, is_asked: bool) {
-        if let Some(signing) = &mut *self.signs.lock().expect("never poisoned") {
+        if let Some(signing) = &mut *self.signs.lock() {
             match is_asked {
                 true => signing.asked.insert(id),
                 false => signing.asked.remove(&id),
@@ -109,13 +109,13 @@ impl Closing {
 
     /// Withdraws all invitations, including those whose requests were cancelled.
     fn end(&self) {
-        if let Some(signing) = &mut *self.signs.lock().expect("never poisoned") {
+        if let Some(signing) = &mut *self.signs.lock() {
             signing.asked.clear();
         }
     }
 
     fn key_of(&self, id: u64) -> Option<PublicKey> {
-        self.signs.lock().expect("never poisoned").as_ref()?.keys.get(&id).copied()
+        self.signs.lock().as_ref()?.keys.get(&id).copied()
     }
 
     /// Checks that a master presents the key that was first certified for its id.
@@ -139,7 +139,7 @@ impl Closing {
             founding::save(&dir, &AccessCommand::Found { authority, members })
         })
         .await??;
-        if let Some(signing) = &mut *self.signs.lock().expect("never poisoned") {
+        if let Some(signing) = &mut *self.signs.lock() {
             signing.keys.insert(id, key);
         }
         Ok(true)
@@ -149,7 +149,7 @@ impl Closing {
     async fn sign(&self, cluster: ClusterId, applicant: &Applicant) -> Option<MasterReply> {
         let Role::Master { id: Some(id) } = applicant.role else { return None };
         let is_asked = |signing: &Signing| signing.asked.contains(&id);
-        if !self.signs.lock().expect("never poisoned").as_ref().is_some_and(is_asked) {
+        if !self.signs.lock().as_ref().is_some_and(is_asked) {
             return None;
         }
         match self.note(id, applicant.key).await {
@@ -157,7 +157,7 @@ impl Closing {
             Ok(false) => return Some(MasterReply::refused(Code::Exists, taken(id))),
             Err(error) => return Some(MasterReply::refused(Code::Unavailable, format!("{error:#}"))),
         }
-        let signs = self.signs.lock().expect("never poisoned");
+        let signs = self.signs.lock();
         let authority = &signs.as_ref()?.authority;
         let who = Principal::Master(id);
         Some(MasterReply::Access(AccessReply::Certificate {
@@ -355,7 +355,7 @@ async fn certify_itself(master: &Master, closing: &Closing, public: &PublicKey) 
     );
     let addrs = master.master_addrs();
     let file = {
-        let signs = closing.signs.lock().expect("never poisoned");
+        let signs = closing.signs.lock();
         let signing = signs.as_ref().context("there is no authority")?;
         signing.authority.credential(master.cluster, &addrs, Principal::Master(master.id)).0
     };

@@ -2,8 +2,9 @@
 //! and mounts long-poll for invalidations.
 
 use crate::leader::Leader;
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
@@ -18,13 +19,13 @@ pub struct CacheWakes {
 impl CacheWakes {
     /// Subscribes a mount's poll to new invalidations. The caller must call `unsubscribe` afterwards.
     pub fn mount(&self, lease: u64) -> Arc<Notify> {
-        self.mounts.lock().expect("never poisoned").entry(lease).or_default().clone()
+        self.mounts.lock().entry(lease).or_default().clone()
     }
 
     /// Ends a subscription, and frees the signal if no other poll uses it.
     pub fn left(&self, lease: u64, notify: Arc<Notify>) {
         drop(notify);
-        let mut mounts = self.mounts.lock().expect("never poisoned");
+        let mut mounts = self.mounts.lock();
         if mounts.get(&lease).is_some_and(|notify| Arc::strong_count(notify) == 1) {
             mounts.remove(&lease);
         }
@@ -32,7 +33,7 @@ impl CacheWakes {
 
     /// Wakes the mounts that have new invalidations.
     pub fn wake_mounts(&self, leases: &BTreeSet<u64>) {
-        let mounts = self.mounts.lock().expect("never poisoned");
+        let mounts = self.mounts.lock();
         leases.iter().filter_map(|lease| mounts.get(lease)).for_each(|notify| notify.notify_waiters());
     }
 

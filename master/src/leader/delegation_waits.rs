@@ -7,7 +7,8 @@ use common::wire::delegation::{DelegationReply, DirectoryRecalls};
 use common::{ClientId, Code};
 use master_core::leader::{DelegationLeases, Poll};
 use master_core::{Command, DelegationConflict};
-use std::sync::{Arc, Mutex};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
@@ -33,8 +34,8 @@ impl DelegationRecaller {
     }
 
     /// The leases of clients with delegations. Those from an earlier term are forgotten when this master leads again.
-    fn leases(&self) -> std::sync::MutexGuard<'_, DelegationLeases> {
-        let mut leases = self.leases.lock().expect("never poisoned");
+    fn leases(&self) -> parking_lot::MutexGuard<'_, DelegationLeases> {
+        let mut leases = self.leases.lock();
         if let Some(term) = self.leader.leading_term() {
             leases.begin_if_new(term);
         }

@@ -4,9 +4,10 @@
 use common::{ClientId, LockRange, Lockable, Time};
 use master_core::Metadata;
 use master_core::leader::{self, RangeState, WantedRange};
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::hash::Hash;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
@@ -75,7 +76,7 @@ impl LockQueues {
 
     /// Enqueues a client, or resumes its earlier place in the queue.
     pub fn wait(self: &Arc<Self>, of: Lockable, wanted: WantedRange) -> QueuePlace {
-        let mut state = self.state.lock().expect("never poisoned");
+        let mut state = self.state.lock();
         state.queues.on_asked(self.now(), of, wanted);
         QueuePlace { locks: self.clone(), of, wanted, returned: state.returned.get(of) }
     }
@@ -83,7 +84,7 @@ impl LockQueues {
     /// Checks whether a client can lock a range now. Recalls the range if another client holds an unused
     /// delegation of it.
     pub fn look(&self, metadata: &Metadata, of: Lockable, wanted: &WantedRange) -> RangeState {
-        let mut state = self.state.lock().expect("never poisoned");
+        let mut state = self.state.lock();
         let found = state.queues.look(self.now(), metadata, of, wanted);
         if let RangeState::Recalled(holder) = found {
             state.recalled.send(holder);
@@ -93,32 +94,32 @@ impl LockQueues {
 
     /// Updates the wait queue after a client has acquired a range.
     pub fn claimed(&self, of: Lockable, holder: ClientId, range: LockRange) {
-        self.state.lock().expect("never poisoned").queues.on_claimed(self.now(), of, holder, range);
+        self.state.lock().queues.on_claimed(self.now(), of, holder, range);
     }
 
     /// A part of a file was returned: wakes up the clients that wait for it.
     pub fn changed(&self, of: Lockable) {
-        self.state.lock().expect("never poisoned").returned.send(of);
+        self.state.lock().returned.send(of);
     }
 
     /// Wakes the waiters for the files in `claimed`, whose holder has lost its lock delegations.
     pub fn ended(&self, holder: ClientId, claimed: &[Lockable]) {
-        let mut state = self.state.lock().expect("never poisoned");
+        let mut state = self.state.lock();
         state.queues.recalls.take(holder);
         claimed.iter().for_each(|of| state.returned.send(*of));
     }
 
     /// Discards the recalls for clients that no longer hold lock delegations.
     pub fn keep(&self, is_holder: impl Fn(ClientId) -> bool) {
-        self.state.lock().expect("never poisoned").queues.recalls.keep(is_holder);
+        self.state.lock().queues.recalls.keep(is_holder);
     }
 
     /// Waits for recalls of a client's lock delegations, and returns their files. Empty after `limit`.
     pub async fn recalls(&self, holder: ClientId, limit: Duration) -> Vec<Lockable> {
-        let recalled = self.state.lock().expect("never poisoned").recalled.get(holder);
+        let recalled = self.state.lock().recalled.get(holder);
         // From here on, new recalls wake this up. Earlier ones are already in the list.
         let told = recalled.notified();
-        let take = || self.state.lock().expect("never poisoned").queues.recalls.take(holder);
+        let take = || self.state.lock().queues.recalls.take(holder);
         let mut of = take();
         if of.is_empty() {
             let _ = tokio::time::timeout(limit, told).await;
@@ -137,7 +138,7 @@ impl QueuePlace {
 
 impl Drop for QueuePlace {
     fn drop(&mut self) {
-        let mut state = self.locks.state.lock().expect("never poisoned");
+        let mut state = self.locks.state.lock();
         state.queues.on_answered(self.locks.now(), self.of, self.wanted);
     }
 }

@@ -5,8 +5,8 @@ use crate::leader::Leader;
 use common::{ChunkHandle, Epoch, StoreId};
 use master_core::members::Member;
 use master_core::{CORRUPTION_MS, LeaderView, MasterView, Metadata};
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 /// A store that was suspected counts as healthy only after this time: a slow disk gets new work between two suspicions.
@@ -104,7 +104,7 @@ impl Observations {
         let down = state.all_stores().filter(|(_, store)| store.session().is_none());
         let down: BTreeSet<StoreId> = down.map(|(id, _)| id).collect();
         let suspected = state.all_stores().filter(|(_, store)| store.suspected).map(|(id, _)| id).collect();
-        let mut observed = self.0.lock().expect("never poisoned");
+        let mut observed = self.0.lock();
         observed.out_of_service.retain(|id| down.contains(id));
         update(&mut observed.down, down);
         observed.on_suspected(suspected, Instant::now());
@@ -128,7 +128,7 @@ impl Observations {
 
     /// The conversion of a chunk in this epoch has found that two replicas have different data.
     pub fn on_different_replicas(&self, handle: ChunkHandle, epoch: Epoch) {
-        let known = &mut self.0.lock().expect("never poisoned").different_replicas;
+        let known = &mut self.0.lock().different_replicas;
         if known.len() < DIFFERENT_MAX || known.contains_key(&handle) {
             let (_, last) = known.entry(handle).or_insert((Instant::now(), epoch));
             *last = epoch.max(*last);
@@ -137,17 +137,17 @@ impl Observations {
 
     /// A store has ended its lease because its disk has failed or is stalled.
     pub fn on_out_of_service(&self, store: StoreId) {
-        self.0.lock().expect("never poisoned").out_of_service.insert(store);
+        self.0.lock().out_of_service.insert(store);
     }
 
     /// A store reports that its copy of a chunk does not match its checksums.
     pub fn on_corruption(&self, store: StoreId, handle: ChunkHandle) {
-        self.0.lock().expect("never poisoned").on_corruption(store, handle, Instant::now());
+        self.0.lock().on_corruption(store, handle, Instant::now());
     }
 
     /// The stores that report their copies of a chunk as corrupt now.
     pub fn corrupt_copies_of(&self, handle: ChunkHandle) -> BTreeSet<StoreId> {
-        let (observed, now) = (self.0.lock().expect("never poisoned"), Instant::now());
+        let (observed, now) = (self.0.lock(), Instant::now());
         let is_corrupt = |copies: &BTreeMap<ChunkHandle, CorruptCopy>| {
             copies.get(&handle).is_some_and(|copy| copy.is_still_reported(now))
         };
@@ -156,7 +156,7 @@ impl Observations {
 
     /// The state of another master was compared with the leader's.
     pub fn on_comparison(&self, master: u64, differs: bool) {
-        let mut observed = self.0.lock().expect("never poisoned");
+        let mut observed = self.0.lock();
         if differs {
             observed.different.entry(master).or_insert_with(Instant::now);
         } else {
@@ -166,7 +166,7 @@ impl Observations {
 
     /// The clock of another master was compared with the leader's. `ahead_s` is missing if they agree.
     pub fn on_clock(&self, master: u64, ahead_s: Option<i64>) {
-        let mut observed = self.0.lock().expect("never poisoned");
+        let mut observed = self.0.lock();
         match ahead_s {
             Some(ahead_s) => observed.clocks.entry(master).or_insert((ahead_s, Instant::now())).0 = ahead_s,
             None => _ = observed.clocks.remove(&master),
@@ -175,7 +175,7 @@ impl Observations {
 
     /// The disks of these masters are full now.
     pub fn on_full_disks(&self, masters: BTreeSet<u64>) {
-        update(&mut self.0.lock().expect("never poisoned").full, masters);
+        update(&mut self.0.lock().full, masters);
     }
 
     /// The observations for a report. `live` contains the stores with a recent heartbeat, and `scrubs` the last
@@ -189,8 +189,8 @@ impl Observations {
     ) -> LeaderView {
         let (now_ns, led_ms) = (leader.stamp_ns(), leader.led_for().as_millis() as u64);
         let masters = leader.members().map(|members| members.all).unwrap_or_default();
-        let (repairs, _) = leader.repairs.lock().expect("never poisoned").clone();
-        let observed = self.0.lock().expect("never poisoned");
+        let (repairs, _) = leader.repairs.lock().clone();
+        let observed = self.0.lock();
         let down = state.all_stores().map(|(id, _)| id).filter(|id| !live.contains(id));
         let corrupt = |(id, copies): (&StoreId, &BTreeMap<ChunkHandle, CorruptCopy>)| {
             (*id, (copies.len() as u64, copies.values().map(|copy| ms(&copy.found)).max().unwrap_or(0)))
@@ -324,7 +324,7 @@ mod tests {
         for handle in [1, 2, 2, 1] {
             observations.on_corruption(StoreId(1), ChunkHandle(handle));
         }
-        assert_eq!(observations.0.lock().expect("never poisoned").corrupt[&StoreId(1)].len(), 2);
+        assert_eq!(observations.0.lock().corrupt[&StoreId(1)].len(), 2);
     }
 
     #[test]

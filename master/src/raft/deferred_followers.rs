@@ -9,8 +9,9 @@
 //! not depend on this, because an append may always be late.
 
 use super::disk_watchdog::DiskWatchdog;
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How long entries for a deferred follower are held back.
@@ -70,13 +71,9 @@ impl Followers {
         Followers { state: Mutex::default(), own }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("never poisoned")
-    }
-
     /// Sets the voters. While they change there are two groups, and no follower is deferred.
     pub fn voters(&self, own: u64, groups: &[BTreeSet<u64>]) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let followers = match groups {
             [group] if group.contains(&own) => group.iter().copied().filter(|id| *id != own).collect(),
             _ => BTreeSet::new(),
@@ -90,26 +87,26 @@ impl Followers {
 
     /// There is a new connection to a follower. Appends on the last one are not waited for.
     pub fn on_connected(&self, to: u64) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let answers = state.answers.entry(to).or_default();
         (answers.connected, answers.under_way, answers.since) = (true, 0, None);
     }
 
     /// There is no connection to a follower any more, or not yet.
     pub fn on_disconnected(&self, to: u64) {
-        self.state().answers.entry(to).or_default().connected = false;
+        self.state.lock().answers.entry(to).or_default().connected = false;
     }
 
     /// The follower that answers fastest, and how long it takes.
     pub fn fastest(&self, now: Instant) -> Option<(u64, Duration)> {
-        let state = self.state();
+        let state = self.state.lock();
         let of = |id: &u64| state.answers.get(id).copied().unwrap_or_default().slowness(now);
         state.followers.iter().map(|id| (*id, of(id))).min_by_key(|(_, slowness)| *slowness)
     }
 
     /// Entries were sent to a follower.
     pub fn sent(&self, to: u64, now: Instant) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let answers = state.answers.entry(to).or_default();
         answers.under_way += 1;
         answers.since.get_or_insert(now);
@@ -117,7 +114,7 @@ impl Followers {
 
     /// A follower has answered after this time, or never will.
     pub fn answered(&self, by: u64, after: Duration, now: Instant) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let answers = state.answers.entry(by).or_default();
         answers.under_way = answers.under_way.saturating_sub(1);
         answers.since = (answers.under_way > 0).then_some(now);
@@ -126,7 +123,7 @@ impl Followers {
 
     /// Whether entries for this follower may be held back.
     pub fn is_deferred(&self, follower: u64, now: Instant) -> bool {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if !state.followers.contains(&follower) || state.first.contains(&follower) {
             return false;
         }

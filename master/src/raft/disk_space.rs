@@ -5,11 +5,12 @@
 
 use super::direct;
 use super::segment::SEGMENT_BYTES;
+use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::FallocateFlags;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 /// Minimum space that is reserved for an image, in bytes.
@@ -77,7 +78,7 @@ impl DiskSpace {
     fn settle(&self) {
         let is_short =
             self.log_is_short.load(Ordering::Relaxed) || self.image_is_short.load(Ordering::Relaxed);
-        let mut since = self.since.lock().expect("never poisoned");
+        let mut since = self.since.lock();
         match (is_short, *since) {
             (true, None) => {
                 tracing::warn!(dir = %self.dir.display(), "the disk of this master is full: free some space on it");
@@ -112,7 +113,7 @@ impl DiskSpace {
 
     /// How long the disk has been short of space; `None` if it is not.
     pub fn short_for(&self) -> Option<Duration> {
-        self.since.lock().expect("never poisoned").map(|since| since.elapsed())
+        self.since.lock().map(|since| since.elapsed())
     }
 
     /// Whether there is too little space, or will be soon: the disk has none for the segment after the next one.
@@ -122,7 +123,7 @@ impl DiskSpace {
 
     /// The lock to hold while writing an image.
     pub fn writing(&self) -> MutexGuard<'_, ()> {
-        self.writing.lock().expect("never poisoned")
+        self.writing.lock()
     }
 
     /// Records that there was no space for an image.
@@ -158,7 +159,7 @@ impl DiskSpace {
     /// Tries again to reserve space for an image, if there was none.
     pub fn take_again(&self) {
         if self.image_is_short.load(Ordering::Relaxed)
-            && let Ok(_alone) = self.writing.try_lock()
+            && let Some(_alone) = self.writing.try_lock()
         {
             self.take();
         }

@@ -12,12 +12,13 @@ use super::segment::REPLACE;
 use super::{Snapshot, SnapshotMeta, from_bytes, to_bytes};
 use common::checksum::crc32c;
 use master_core::Metadata;
+use parking_lot::Mutex;
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
 /// First bytes of the file. The last digit is the version.
@@ -192,7 +193,7 @@ impl Images {
                 let decoded = image.decode();
                 let (meta, state) = decoded.map_err(|e| anyhow::anyhow!("image {}: {e}", path.display()))?;
                 images.set(&meta, image);
-                *images.written.lock().expect("never poisoned") = Some(written);
+                *images.written.lock() = Some(written);
                 Some((meta, state))
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -202,18 +203,18 @@ impl Images {
     }
 
     pub fn current(&self) -> Option<Snapshot> {
-        self.current.lock().expect("never poisoned").clone()
+        self.current.lock().clone()
     }
 
     /// When the current image was written.
     pub fn written(&self) -> Option<SystemTime> {
-        *self.written.lock().expect("never poisoned")
+        *self.written.lock()
     }
 
     fn set(&self, meta: &SnapshotMeta, image: Image) -> Snapshot {
-        *self.written.lock().expect("never poisoned") = Some(SystemTime::now());
+        *self.written.lock() = Some(SystemTime::now());
         let snapshot = Snapshot { meta: meta.clone(), snapshot: Arc::new(image) };
-        *self.current.lock().expect("never poisoned") = Some(snapshot.clone());
+        *self.current.lock() = Some(snapshot.clone());
         snapshot
     }
 

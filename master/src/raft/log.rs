@@ -26,6 +26,7 @@ use common::wire::chunk_master::LogEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::vote::RaftLeaderId;
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::fs::File;
@@ -34,7 +35,7 @@ use std::ops::{Bound, RangeBounds, RangeInclusive};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, mpsc};
 
 /// A batch takes no further records when it has this many bytes.
 const GROUP_BYTES: usize = 1024 * 1024;
@@ -171,12 +172,12 @@ impl LogStore {
 
     /// Writes entries on this thread if this master is a follower and nothing is queued before them.
     fn send_entries(&self, request: Request) -> io::Result<()> {
-        let vote = self.cache.lock().expect("never poisoned").vote;
+        let vote = self.cache.lock().vote;
         let follows = vote.is_some_and(|vote| *vote.leader_id.node_id() != self.id);
         if !follows || self.queued.load(Ordering::Acquire) > 0 {
             return self.send(request);
         }
-        let mut writer = self.writer.lock().expect("never poisoned");
+        let mut writer = self.writer.lock();
         let batch = vec![request];
         let result = writer.perform(&batch);
         drop(writer);
@@ -195,7 +196,7 @@ impl LogStore {
     async fn some_entries(&mut self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<RaftEntry>> {
         loop {
             let (sequence, start, until) = {
-                let mirror = self.cache.lock().expect("never poisoned");
+                let mirror = self.cache.lock();
                 let start = start.max(mirror.purged.map_or(0, |id| id.index + 1));
                 match mirror.place(start) {
                     Place::Memory => {
@@ -246,22 +247,22 @@ impl LogStore {
 
     /// The number of entries in memory.
     pub fn in_memory(&self) -> usize {
-        self.cache.lock().expect("never poisoned").count()
+        self.cache.lock().count()
     }
 
     /// Whether an entry is not purged.
     fn holds(&self, index: u64) -> bool {
-        self.cache.lock().expect("never poisoned").purged.is_none_or(|id| id.index < index)
+        self.cache.lock().purged.is_none_or(|id| id.index < index)
     }
 
     /// The bytes of all segments with entries after this index.
     pub fn bytes_after(&self, index: u64) -> u64 {
-        self.cache.lock().expect("never poisoned").bytes_after(index)
+        self.cache.lock().bytes_after(index)
     }
 
     /// The last entry that is followed by at least this many bytes of the log, counted in whole segments.
     pub fn before(&self, bytes: u64) -> Option<u64> {
-        self.cache.lock().expect("never poisoned").before(bytes)
+        self.cache.lock().before(bytes)
     }
 
     /// Prepares a segment after there was no space for one. Waits for the disk.
@@ -279,7 +280,7 @@ impl LogStore {
     /// # Errors
     /// Something is missing that this master has confirmed to others.
     pub fn ensure_continues(&self, image: Option<LogId>) -> anyhow::Result<()> {
-        let mirror = self.cache.lock().expect("never poisoned");
+        let mirror = self.cache.lock();
         let after = |id: Option<LogId>| id.map_or(0, |id| id.index + 1);
         let dir = self.dir.display();
         if image.is_some() && mirror.vote.is_none() && mirror.state().last_log_id.is_none() {
@@ -302,7 +303,7 @@ impl LogStore {
     /// Whether the master has never voted nor received anything. One that was killed while it founded a
     /// cluster is not new: it has the first entry, but no vote yet.
     pub fn is_new(&self) -> bool {
-        let mirror = self.cache.lock().expect("never poisoned");
+        let mirror = self.cache.lock();
         mirror.vote.is_none() && mirror.state().last_log_id.is_none()
     }
 }
@@ -391,7 +392,7 @@ fn write_queued(requests: mpsc::Receiver<Request>, queued: &AtomicUsize, writer:
             batch.push(more);
         }
         let done = batch.len();
-        let mut writer = writer.lock().expect("never poisoned");
+        let mut writer = writer.lock();
         let result = writer.perform(&batch);
         tell(batch, &result);
         drop(writer);
@@ -445,7 +446,7 @@ impl Writer {
             }
         }
         // The committed entry may still be in the queue. Then its position is written with a later batch.
-        let committed = self.cache.lock().expect("never poisoned").committed;
+        let committed = self.cache.lock().committed;
         if self.committed != committed && committed.is_some_and(|id| id.index <= self.end) {
             self.committed = committed;
             push_record(&mut body, COMMITTED, &to_bytes(&committed));
@@ -456,7 +457,7 @@ impl Writer {
         }
         self.write_batch(&body)?;
         {
-            let mut mirror = self.cache.lock().expect("never poisoned");
+            let mut mirror = self.cache.lock();
             for request in batch {
                 request.truncated.into_iter().for_each(|first| mirror.holds_none_from(first));
                 request.entries.iter().for_each(|entries| mirror.holds(entries.clone()));
@@ -498,7 +499,7 @@ impl Writer {
         File::open(&self.dir)?.sync_all()?;
         self.segment = Some(Segment { sequence, file: open_segment(&path)? });
         self.offset = 0;
-        self.cache.lock().expect("never poisoned").begin_segment(sequence);
+        self.cache.lock().begin_segment(sequence);
         self.write_state()
     }
 
@@ -506,7 +507,7 @@ impl Writer {
     fn write_state(&mut self) -> io::Result<()> {
         let mut body = vec![];
         {
-            let mirror = self.cache.lock().expect("never poisoned");
+            let mirror = self.cache.lock();
             if let Some(purged) = &mirror.purged {
                 push_record(&mut body, PURGE, &to_bytes(purged));
             }
@@ -520,7 +521,7 @@ impl Writer {
 
     fn recycle(&mut self) {
         loop {
-            let given_up = self.cache.lock().expect("never poisoned").give_up_segment(self.purged);
+            let given_up = self.cache.lock().give_up_segment(self.purged);
             let Some(sequence) = given_up else { return };
             let path = segment::path(&self.dir, sequence);
             if let Err(error) = self.segment_pool.give(&path, sequence) {
@@ -565,7 +566,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        Ok(self.cache.lock().expect("never poisoned").vote)
+        Ok(self.cache.lock().vote)
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<RaftEntry>, io::Error> {
@@ -583,7 +584,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = LogStore;
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
-        Ok(self.cache.lock().expect("never poisoned").state())
+        Ok(self.cache.lock().state())
     }
 
     async fn get_log_reader(&mut self) -> LogStore {
@@ -591,18 +592,18 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        self.cache.lock().expect("never poisoned").vote = Some(*vote);
+        self.cache.lock().vote = Some(*vote);
         self.durably(VOTE, to_bytes(vote), None, 0).await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         // This is only a hint, which need not be durable. So it is written with the next batch.
-        self.cache.lock().expect("never poisoned").committed = committed;
+        self.cache.lock().committed = committed;
         Ok(())
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        Ok(self.cache.lock().expect("never poisoned").committed)
+        Ok(self.cache.lock().committed)
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> Result<(), io::Error>
@@ -615,7 +616,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let (mut records, mut bytes) = (vec![], 0);
         let mut range: Option<RangeInclusive<u64>> = None;
         {
-            let mut mirror = self.cache.lock().expect("never poisoned");
+            let mut mirror = self.cache.lock();
             for entry in entries {
                 if bytes >= GROUP_BYTES {
                     full.push((std::mem::take(&mut records), range.take()));
@@ -639,12 +640,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
         let first = last.map_or(0, |id| id.index + 1);
-        self.cache.lock().expect("never poisoned").truncate(first);
+        self.cache.lock().truncate(first);
         self.durably(TRUNCATE, to_bytes(&first), Some(first), 0).await
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
-        self.cache.lock().expect("never poisoned").purge(upto);
+        self.cache.lock().purge(upto);
         self.durably(PURGE, to_bytes(&upto), None, upto.index).await
     }
 }

@@ -19,6 +19,7 @@ use openraft::raft::{
 };
 use openraft::raft::{TransferLeaderRequest, TransferLeaderResponse};
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +27,7 @@ use std::future::Future;
 use std::io;
 use std::iter::Peekable;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// A call of Raft. Its arguments are the payload.
@@ -95,14 +96,14 @@ impl SinceBoot {
 
 impl Acknowledged {
     fn note(&self, by: u64, term: u64, sent: SinceBoot) {
-        let mut all = self.sent.lock().expect("never poisoned");
+        let mut all = self.sent.lock();
         let last = all.entry(by).or_insert((term, sent));
         *last = (*last).max((term, sent));
     }
 
     /// Whether master `id` has acknowledged a message of this term that was sent less than `age` ago.
     pub fn by(&self, id: u64, term: u64, now: SinceBoot, age: Duration) -> bool {
-        let all = self.sent.lock().expect("never poisoned");
+        let all = self.sent.lock();
         all.get(&id).is_some_and(|(of, sent)| *of == term && now.0.saturating_sub(sent.0) < age)
     }
 
@@ -115,7 +116,7 @@ impl Acknowledged {
         now: SinceBoot,
         groups: &[BTreeSet<u64>],
     ) -> Option<Duration> {
-        let all = self.sent.lock().expect("never poisoned");
+        let all = self.sent.lock();
         let age = |id: &u64| match all.get(id) {
             _ if *id == own => Some(Duration::ZERO),
             Some((of, sent)) if *of == term => Some(now.0.saturating_sub(sent.0)),

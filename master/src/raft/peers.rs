@@ -6,8 +6,9 @@ use common::wire::client_master::MasterIdentity;
 use common::{ClusterId, Code, PeerIdentity, Principal, Refusal};
 use common_net::{Conn, Credentials, Expected, Introduction, NetError};
 use futures::future::{Either, select_ok};
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The address in the configuration is tried as well when the recorded one has not answered within this time.
@@ -47,7 +48,7 @@ impl Peers {
 
     /// Stores a member's address and directory from the Raft membership.
     pub fn record(&self, id: u64, node: &RaftNode) {
-        let mut recorded = self.recorded.lock().expect("never poisoned");
+        let mut recorded = self.recorded.lock();
         if recorded.get(&id) != Some(node) {
             recorded.insert(id, node.clone());
         }
@@ -60,9 +61,7 @@ impl Peers {
     pub fn may_use(&self, id: u64, conn: &Conn) -> bool {
         let credentials = &self.introduction.credentials;
         match conn.identity() {
-            PeerIdentity::Open => {
-                credentials.may_call_plain() && !self.secured.lock().expect("never poisoned").contains(&id)
-            }
+            PeerIdentity::Open => credentials.may_call_plain() && !self.secured.lock().contains(&id),
             _ => !conn.shows_earlier(credentials),
         }
     }
@@ -70,7 +69,7 @@ impl Peers {
     /// Connects to a member at its recorded address, or else at the one in the configuration, and checks that
     /// it is this member.
     pub async fn dial(&self, id: u64, limit: Duration) -> Dialled {
-        let node = self.recorded.lock().expect("never poisoned").get(&id).cloned();
+        let node = self.recorded.lock().get(&id).cloned();
         let configured = self.configured.get(&id).cloned();
         let node = node.unwrap_or_else(|| RaftNode::new(configured.clone().unwrap_or_default()));
         let recorded = self.dial_at(id, &node.addr, node.directory, limit);
@@ -104,17 +103,17 @@ impl Peers {
 
     /// Why this master and another one refused to connect the last time, if one of them did.
     pub fn problem_of(&self, id: u64) -> Option<String> {
-        self.problems.lock().expect("never poisoned").get(&id).cloned()
+        self.problems.lock().get(&id).cloned()
     }
 
     /// Notes whether a master speaks TLS. Logs once why a master is refused, or refuses. One that does not
     /// answer is not logged, because it may be restarting.
     fn note(&self, id: u64, dialled: Dialled) -> Dialled {
-        let mut problems = self.problems.lock().expect("never poisoned");
+        let mut problems = self.problems.lock();
         match &dialled {
             Ok((conn, _)) => {
                 problems.remove(&id);
-                let mut secured = self.secured.lock().expect("never poisoned");
+                let mut secured = self.secured.lock();
                 match conn.identity() {
                     PeerIdentity::Open => secured.remove(&id),
                     _ => secured.insert(id),

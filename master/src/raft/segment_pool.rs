@@ -5,10 +5,11 @@
 use super::direct::{self, Pieces};
 use super::disk_space::DiskSpace;
 use super::segment::SEGMENT_BYTES;
+use parking_lot::Mutex;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, mpsc};
 
 /// Maximum number of old segments that are kept for reuse.
 const KEPT_MAX: usize = 4;
@@ -41,7 +42,7 @@ impl SegmentPool {
 
     /// The number of prepared segments.
     pub fn len(&self) -> usize {
-        self.ready.lock().expect("never poisoned").len()
+        self.ready.lock().len()
     }
 
     /// Requests a segment that will be needed soon.
@@ -53,7 +54,7 @@ impl SegmentPool {
     /// Takes a prepared segment. If there is none, this waits for the disk.
     pub fn take(&self) -> io::Result<PathBuf> {
         loop {
-            if let Some(path) = self.ready.lock().expect("never poisoned").pop() {
+            if let Some(path) = self.ready.lock().pop() {
                 return Ok(path);
             }
             self.made()?;
@@ -62,7 +63,7 @@ impl SegmentPool {
 
     /// Keeps a segment that the log no longer needs.
     pub fn give(&self, path: &Path, sequence: u64) -> io::Result<()> {
-        let mut ready = self.ready.lock().expect("never poisoned");
+        let mut ready = self.ready.lock();
         if ready.len() >= KEPT_MAX {
             return std::fs::remove_file(path);
         }
@@ -83,7 +84,7 @@ impl SegmentPool {
     }
 
     fn made(&self) -> io::Result<()> {
-        let alone = self.making.lock().expect("never poisoned");
+        let alone = self.making.lock();
         if self.len() > 0 {
             return Ok(());
         }
@@ -95,7 +96,7 @@ impl SegmentPool {
             let _ = std::fs::remove_file(&path);
             return Err(error);
         }
-        self.ready.lock().expect("never poisoned").push(path);
+        self.ready.lock().push(path);
         drop(alone);
         Ok(())
     }

@@ -10,8 +10,9 @@ use futures::{Stream, StreamExt};
 use master_core::{Command, LogCommand, Metadata, RULES};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
+use parking_lot::{Mutex, RwLock};
 use std::io;
-use std::sync::{Arc, Mutex, RwLock};
+use std::sync::Arc;
 
 /// The state that queries read.
 pub type Shared = Arc<RwLock<Metadata>>;
@@ -112,7 +113,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                         return Err(io::Error::other(why));
                     }
                     last = Some(LogEntry { index: entry.log_id.index, salt: logged.0.salt });
-                    let mut state = self.state.write().expect("never poisoned");
+                    let mut state = self.state.write();
                     let before = lets_go_of_much(&logged.0).then(|| state.clone());
                     let applied = Applied(Some(state.apply(&logged.0)));
                     drop(state);
@@ -132,7 +133,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             }
         }
         if last.is_some() {
-            *self.last.lock().expect("never poisoned") = last;
+            *self.last.lock() = last;
         }
         if answered {
             // Yield, so that the replies to clients are sent before less urgent work.
@@ -143,7 +144,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn get_snapshot_builder(&mut self) -> Builder {
         Builder {
-            state: self.state.read().expect("never poisoned").clone(),
+            state: self.state.read().clone(),
             position: self.position.clone(),
             images: self.images.clone(),
             room: self.room.clone(),
@@ -156,7 +157,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         // meanwhile.
         let installed = tokio::task::spawn_blocking(move || {
             let mut installed = images.install(&header, &image)?;
-            std::mem::swap(&mut *state.write().expect("never poisoned"), &mut installed);
+            std::mem::swap(&mut *state.write(), &mut installed);
             Ok(())
         });
         installed.await.map_err(io::Error::other).flatten()?;

@@ -34,7 +34,7 @@ impl Rpc {
                 report.target = damaged.map(|(id, _)| *id).or(report.target);
             }
         }
-        let (items, _) = &*self.leader.repairs.lock().expect("never poisoned");
+        let (items, _) = &*self.leader.repairs.lock();
         report.lacking = items.iter().find(|i| i.handle == handle).map(|i| (i.ms, i.why.clone()));
         Ok(MasterReply::Explained(report))
     }
@@ -42,7 +42,7 @@ impl Rpc {
     /// The erasure policy of a path, with totals of coded chunks and of chunks that wait for conversion.
     pub(super) async fn erasure(&self, path: &[u8]) -> Served {
         let report = self.query(|state| erasure_report(state, path)).await?;
-        let waiting = self.leader.waiting_for_strips.lock().expect("never poisoned").clone();
+        let waiting = self.leader.waiting_for_strips.lock().clone();
         Ok(MasterReply::Erasure(ErasureReport { waiting, ..report }))
     }
 

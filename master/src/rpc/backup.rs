@@ -10,8 +10,9 @@ use common::wire::client_master::MasterReply;
 use master_core::Metadata;
 use master_core::backup::Description;
 use openraft::async_runtime::watch::WatchReceiver;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
@@ -50,14 +51,10 @@ type Known = BTreeMap<u64, (Instant, Arc<tokio::sync::Mutex<Sending>>)>;
 pub struct Backups(Arc<Mutex<Known>>);
 
 impl Backups {
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.0.lock().expect("never poisoned")
-    }
-
     /// A piece of a backup. The first request begins the backup, with what `copy` returns.
     async fn piece(&self, id: u64, from: u64, copy: impl FnOnce() -> (Description, Metadata)) -> MasterReply {
         let sending = {
-            let mut known = self.known();
+            let mut known = self.0.lock();
             known.retain(|_, (asked, _)| asked.elapsed() < IDLE);
             if from == 0 && !known.contains_key(&id) {
                 if known.len() >= BACKUPS_MAX {
@@ -87,10 +84,10 @@ impl Backups {
 
     /// Drops a backup when its client has left. Then the thread that encodes it ends as well.
     async fn forget(self, id: u64) {
-        while self.known().get(&id).is_some_and(|(asked, _)| asked.elapsed() < IDLE) {
+        while self.0.lock().get(&id).is_some_and(|(asked, _)| asked.elapsed() < IDLE) {
             tokio::time::sleep(IDLE / 4).await;
         }
-        self.known().remove(&id);
+        self.0.lock().remove(&id);
     }
 }
 

@@ -305,7 +305,7 @@ impl Rpc {
             tracing::error!(%store, entry = heard.map(|entry| entry.index), "this master lacks changes that were acknowledged, says a \
                 store: a master was started from an old copy of its directory. Stop the masters (docs/backup.md)");
         }
-        let last = *self.last_entry.lock().expect("never poisoned");
+        let last = *self.last_entry.lock();
         Ok(StoreReply::LogChecked { is_entry_missing: lacks, last })
     }
 

@@ -91,8 +91,8 @@ impl Rpc {
             _ if answerer == Answerer::Names => self.look_up(caller, by, (asker, cache), request).await,
             _ if answerer == Answerer::State => self.query(|s| s.answer(by.as_ref(), request)).await,
             MasterRequest::SpaceExpected => {
-                *self.leader.space_requested.lock().expect("never poisoned") = Some(Instant::now());
-                let took = *self.leader.reclaimable_space_seen.lock().expect("never poisoned");
+                *self.leader.space_requested.lock() = Some(Instant::now());
+                let took = *self.leader.reclaimable_space_seen.lock();
                 let comes = took.is_some_and(|took| took.elapsed() < ROOM_TOLD);
                 let useless_ns = self.leader.useless_trash_ns.load(Ordering::Relaxed);
                 let check = |state: &Metadata| {
@@ -139,7 +139,7 @@ impl Rpc {
             }
             MasterRequest::PrimarySilent { handle, epoch } => self.primary_silent(handle, epoch).await,
             MasterRequest::Repairs => {
-                let (items, count) = self.leader.repairs.lock().expect("never poisoned").clone();
+                let (items, count) = self.leader.repairs.lock().clone();
                 self.query(|_| Ok(MasterReply::Repairs { items, count })).await
             }
             MasterRequest::Erasure { path } => self.erasure(&path).await,

@@ -2,8 +2,8 @@
 //! masters remember an id for an hour, unless it ends before.
 
 use common::{ClientId, Principal};
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashSet};
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 /// Maximum number of ids of one certificate.
@@ -24,7 +24,7 @@ struct Ids {
 impl ClientIds {
     /// Whether a member may use this id. `is_known` says whether the masters remember an id.
     pub fn may_use(&self, who: Principal, id: ClientId, is_known: impl Fn(ClientId) -> bool) -> bool {
-        let mut all = self.0.lock().expect("never poisoned");
+        let mut all = self.0.lock();
         let Ids { used, looked } = all.entry(who).or_default();
         if used.contains(&id) {
             return true;

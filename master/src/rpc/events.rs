@@ -9,8 +9,8 @@ use common::wire::health::events::{EventQuery, Note};
 use common::{Code, PeerIdentity, Principal, Refusal};
 use master_core::events::{Deed, Viewer};
 use master_core::{Command, Limits, Need, NewEvent, describe};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 /// Minimum interval between two refusal events for one caller.
@@ -25,7 +25,7 @@ pub(super) struct RecentRefusals(Mutex<BTreeMap<Option<Principal>, Instant>>);
 impl RecentRefusals {
     /// Whether the rate limit allows a refusal event for this caller now.
     fn admit(&self, caller: &PeerIdentity, now: Instant) -> bool {
-        let mut recent = self.0.lock().expect("never poisoned");
+        let mut recent = self.0.lock();
         recent.retain(|_, at| now < *at + REFUSED_EVERY);
         let who = match caller {
             PeerIdentity::Member { who, .. }

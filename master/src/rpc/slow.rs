@@ -6,8 +6,8 @@ use common::wire::client_master::MasterRequest;
 use common::wire::slow::{SLOW_KEPT, SLOW_MS, SLOW_REPORTED_KEPT, SlowRequest};
 use common::{ClientId, StoreId, wire};
 use master_core::{Answerer, Metadata};
+use parking_lot::Mutex;
 use std::collections::VecDeque;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 /// When the steps of a request were done.
@@ -57,7 +57,7 @@ impl SlowRequests {
         let Some(steps) = steps.slow(now) else { return };
         match wire::decode::<MasterRequest>(body) {
             Ok(request) if master_core::describe(&request).answerer != Answerer::LongPoll => {
-                let described = describe(&request, &state.read().expect("never poisoned"));
+                let described = describe(&request, &state.read());
                 add(&self.own, SLOW_KEPT, now, SlowRequest { steps, ..described });
             }
             _ => {}
@@ -80,9 +80,7 @@ impl SlowRequests {
             let ago_ms = answered.elapsed().as_millis() as u64;
             SlowRequest { ago_ms, ..request.clone() }
         };
-        let of = |kept: &Mutex<Answered>| -> Vec<SlowRequest> {
-            kept.lock().expect("never poisoned").iter().map(listed).collect()
-        };
+        let of = |kept: &Mutex<Answered>| -> Vec<SlowRequest> { kept.lock().iter().map(listed).collect() };
         [of(&self.own), of(&self.of_stores)].concat()
     }
 }
@@ -92,7 +90,7 @@ fn add(kept: &Mutex<Answered>, most: usize, answered: Instant, mut request: Slow
     if let Some(number) = &mut request.request {
         number.client = ClientId(number.client.0 >> 96 << 96);
     }
-    let mut kept = kept.lock().expect("never poisoned");
+    let mut kept = kept.lock();
     if kept.len() >= most {
         kept.pop_front();
     }

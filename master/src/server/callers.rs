@@ -9,9 +9,10 @@ use common::wire::figures::clients::{
 use common::wire::health::events::one_line;
 use common::{PeerIdentity, Principal};
 use common_net::Peer;
+use parking_lot::Mutex;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Instant;
 
 /// Maximum number of clients whose load is remembered after their connections have ended.
@@ -59,13 +60,9 @@ struct Use {
 }
 
 impl Connected {
-    fn used(&self) -> MutexGuard<'_, Use> {
-        self.used.lock().expect("never poisoned")
-    }
-
     /// Counts a request.
     pub fn on_request(&self, received: Instant) {
-        let mut used = self.used();
+        let mut used = self.used.lock();
         used.last = received;
         used.meter
             .add((received - self.origin).as_secs(), Counts { master_requests: 1, ..Counts::default() });
@@ -75,14 +72,14 @@ impl Connected {
     pub fn on_activity(&self, Activity { process, counts }: Activity, received: Instant) {
         let [program, host, build] = [process.program, process.host, process.build]
             .map(|text| one_line(&text).chars().take(TEXT_MAX).collect());
-        let mut used = self.used();
+        let mut used = self.used.lock();
         used.process = Some(Process { program, host, build, pid: process.pid });
         used.meter.add((received - self.origin).as_secs(), Counts { master_requests: 0, ..counts });
     }
 
     /// The time since its last request, in milliseconds.
     pub fn idle_ms(&self) -> u64 {
-        self.used().last.elapsed().as_millis() as u64
+        self.used.lock().last.elapsed().as_millis() as u64
     }
 
     /// The caller's address, without the port.
@@ -135,14 +132,10 @@ impl Default for Callers {
 }
 
 impl Callers {
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().expect("never poisoned")
-    }
-
     pub fn add(self: &Arc<Callers>, peer: &Peer) -> Listed {
         let used = Mutex::new(Use { last: Instant::now(), meter: Meter::default(), process: None });
         let connected = Arc::new(Connected { peer: peer.clone(), origin: self.origin, used });
-        let mut known = self.known();
+        let mut known = self.known.lock();
         let number = known.next;
         known.next += 1;
         known.all.insert(number, connected.clone());
@@ -151,12 +144,17 @@ impl Callers {
 
     /// The number of connections without a certificate.
     pub fn plain_count(&self) -> usize {
-        self.known().all.values().filter(|connected| connected.peer.identity == PeerIdentity::Open).count()
+        self.known
+            .lock()
+            .all
+            .values()
+            .filter(|connected| connected.peer.identity == PeerIdentity::Open)
+            .count()
     }
 
     /// The oldest connections without a certificate, as many as fit into a reply.
     pub fn plain(&self) -> Vec<PlainCaller> {
-        let known = self.known();
+        let known = self.known.lock();
         let plain = known.all.values().filter(|connected| connected.peer.identity == PeerIdentity::Open);
         let shown = |connected: &Arc<Connected>| PlainCaller {
             addr: connected.addr(),
@@ -168,14 +166,14 @@ impl Callers {
 
     /// The busiest clients, without their names.
     pub fn clients(&self, now: Instant) -> Vec<ClientLoad> {
-        let (known, second) = (self.known(), (now - self.origin).as_secs());
+        let (known, second) = (self.known.lock(), (now - self.origin).as_secs());
         let mut sums = BTreeMap::<_, (u32, Counts)>::new();
         let mut add = |key, connections, counts| {
             let sum = sums.entry(key).or_default();
             *sum = (sum.0 + connections, sum.1.plus(counts));
         };
         for connected in known.all.values() {
-            let (Some(client), used) = (connected.client(), connected.used()) else { continue };
+            let (Some(client), used) = (connected.client(), connected.used.lock()) else { continue };
             add((client, used.process.clone()), 1, used.meter.before(second));
         }
         for (client, meter) in
@@ -200,7 +198,7 @@ impl Callers {
 
 impl Drop for Listed {
     fn drop(&mut self) {
-        let (mut known, now) = (self.callers.known(), self.callers.origin.elapsed().as_secs());
+        let (mut known, now) = (self.callers.known.lock(), self.callers.origin.elapsed().as_secs());
         known.all.remove(&self.number);
         let Some(client) = self.connected.client() else { return };
         if known.ended.len() >= ENDED_MAX && !known.ended.contains_key(&client) {
@@ -210,7 +208,7 @@ impl Drop for Listed {
             }
         }
         let sum = known.ended.entry(client).or_default();
-        self.connected.used().meter.0.iter().for_each(|(second, counts)| sum.add(*second, *counts));
+        self.connected.used.lock().meter.0.iter().for_each(|(second, counts)| sum.add(*second, *counts));
     }
 }
 

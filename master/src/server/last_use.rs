@@ -4,8 +4,9 @@
 use super::callers::Connected;
 use common::wire::access::MemberItem;
 use common::{PeerIdentity, Principal, PublicKey};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 /// The last connection of each member, which may have ended.
 #[derive(Default)]
@@ -15,19 +16,19 @@ impl LastUses {
     /// Adds a connection, if the caller is a member.
     pub fn add(&self, connected: &Arc<Connected>) {
         if let PeerIdentity::Member { who, .. } = connected.peer.identity {
-            self.0.lock().expect("never poisoned").insert(who, connected.clone());
+            self.0.lock().insert(who, connected.clone());
         }
     }
 
     /// The members whose last connection has shown a certificate of this authority.
     pub fn with_certificate_of(&self, authority: PublicKey) -> Vec<Principal> {
-        let last = self.0.lock().expect("never poisoned");
+        let last = self.0.lock();
         last.iter().filter(|(_, last)| last.peer.authority == Some(authority)).map(|(who, _)| *who).collect()
     }
 
     /// Adds the last use to the description of a member. `latest` is the new authority during a rotation.
     pub fn describe(&self, mut item: MemberItem, latest: Option<PublicKey>) -> MemberItem {
-        if let Some(last) = self.0.lock().expect("never poisoned").get(&item.who) {
+        if let Some(last) = self.0.lock().get(&item.who) {
             item.last_use = Some((last.addr(), last.idle_ms()));
             // Another program may still use an earlier copy of the same file. Masters keep the earlier certificate
             // until the rotation ends.

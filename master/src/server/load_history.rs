@@ -5,8 +5,8 @@ use common::StoreId;
 use common::wire::figures::{
     FIGURES_KEPT_MS, FIGURES_MS, FIGURES_SAMPLES_MAX, StoreFigures, StoreHistory, StoreScrub,
 };
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 /// For this long all samples are kept, and after that one of `THINNED`. An hour then takes 80 KB a store
@@ -33,7 +33,7 @@ pub struct Histories(Mutex<BTreeMap<StoreId, VecDeque<Sample>>>);
 impl Histories {
     /// Adds what a store has reported now.
     pub fn add(&self, store: StoreId, figures: StoreFigures, scrub_per_mille: Option<u16>, now: Instant) {
-        let mut stores = self.0.lock().expect("never poisoned");
+        let mut stores = self.0.lock();
         let samples = stores.entry(store).or_default();
         // A store that reports more often must not take more memory.
         let is_early = |last: &Sample| now.duration_since(last.at) < Duration::from_millis(FIGURES_MS / 2);
@@ -50,7 +50,7 @@ impl Histories {
 
     /// The last reports of these stores on their scrub.
     pub fn scrubs(&self, now: Instant, is_asked: impl Fn(StoreId) -> bool) -> Vec<StoreScrub> {
-        let stores = self.0.lock().expect("never poisoned");
+        let stores = self.0.lock();
         let last =
             stores.iter().filter(|(id, _)| is_asked(**id)).filter_map(|(id, all)| Some((*id, all.back()?)));
         let scrub = |(store, Sample { at, figures, scrub_per_mille, .. }): (StoreId, &Sample)| StoreScrub {
@@ -64,7 +64,7 @@ impl Histories {
 
     /// The reports of the last minute, and the one before. Stores that are not listed any more are forgotten.
     pub fn last_minute(&self, now: Instant, is_listed: impl Fn(StoreId) -> bool) -> Vec<StoreHistory> {
-        let mut stores = self.0.lock().expect("never poisoned");
+        let mut stores = self.0.lock();
         stores.retain(|store, _| is_listed(*store));
         let recent = |samples| {
             let recent = due(samples, 0, now).take_while(|(age, _)| *age < 60_000 + FIGURES_MS);
@@ -82,7 +82,7 @@ impl Histories {
         now: Instant,
         is_listed: impl Fn(StoreId) -> bool,
     ) -> Vec<StoreHistory> {
-        let mut stores = self.0.lock().expect("never poisoned");
+        let mut stores = self.0.lock();
         stores.retain(|store, _| is_listed(*store));
         let due = |samples| due(samples, after_ms, now).take(limit as usize);
         let mut ages: Vec<u64> =

@@ -34,7 +34,7 @@ pub async fn run(master: Arc<Master>) {
             continue;
         };
         if leader.state().has_reclaimable_space_beside(leader.useless_trash_ns.load(Ordering::Relaxed)) {
-            *leader.reclaimable_space_seen.lock().expect("never poisoned") = Some(Instant::now());
+            *leader.reclaimable_space_seen.lock() = Some(Instant::now());
         }
         reclaim_for_quotas(leader, term).await;
         if Instant::now() < search_at {

@@ -14,7 +14,7 @@ pub async fn run_round(repairs: &mut Repairs, leader: &Leader, term: u64) {
     repairs.find(leader.now(), clock_ns, &state());
     let list = repairs.list(leader.now(), &state());
     if let Some(list) = list {
-        *leader.repairs.lock().expect("never poisoned") = list;
+        *leader.repairs.lock() = list;
     }
     let late = repairs.end_late_attempts(leader.now(), &state());
     for command in late {

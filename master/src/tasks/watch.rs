@@ -23,7 +23,7 @@ const LEADER: &str = "LEADER";
 
 pub async fn run(master: Arc<Master>) {
     loop {
-        *master.last_health.lock().expect("never poisoned") = None;
+        *master.last_health.lock() = None;
         tokio::time::sleep(FOLLOWER_PAUSE).await;
         // After `ensure_linearizable`, the state has all events that earlier leaders recorded.
         if let Some(term) = master.leader.leading_term()
@@ -47,7 +47,7 @@ async fn lead(master: &Master, term: u64) {
         let began = Instant::now();
         let report = if is_known { master.health_report().await.ok() } else { None };
         let pause = (began.elapsed() * PAUSE_FACTOR).clamp(PAUSES.0, PAUSES.1);
-        master.last_health.lock().expect("never poisoned").clone_from(&report);
+        master.last_health.lock().clone_from(&report);
         if let Some(report) = report {
             if master.keeps_events() {
                 problems.set_open(master.leader.state().events().open_problems());
