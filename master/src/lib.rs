@@ -71,8 +71,8 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         let dashboard = http::dashboard::Dashboard::new(addr, config.http_token_file.clone());
         common_net::http::start(addr, http::routes(monitored.clone(), dashboard))?;
     }
-    let (credentials, founding) =
-        (directory::credential::load(&config)?, certificates::founding::read(&config.dir)?);
+    let credentials = directory::credential::load(&config)?;
+    let founding = certificates::founding::read(&config.dir)?;
     let lock_path = config.dir.join("LOCK");
     let lock = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&lock_path)?;
     let began = Instant::now();

@@ -186,8 +186,14 @@ impl Master {
     }
 }
 
-/// Capacity and used bytes of the disks of stores.
-pub type DiskUsage = BTreeMap<StoreId, (u64, u64)>;
+/// The size of a store's disk and its used part, in bytes.
+#[derive(Clone, Copy, PartialEq)]
+pub struct StoreSpace {
+    pub capacity: u64,
+    pub used: u64,
+}
+
+pub type DiskUsage = BTreeMap<StoreId, StoreSpace>;
 
 /// What stores report of their disks, until it is written to the log.
 #[derive(Default)]
@@ -195,7 +201,7 @@ pub struct StoreUsage(Mutex<DiskUsage>);
 
 impl StoreUsage {
     pub fn record(&self, store: StoreId, capacity: u64, used: u64) {
-        self.0.lock().insert(store, (capacity, used));
+        self.0.lock().insert(store, StoreSpace { capacity, used });
     }
 
     /// Removes and returns the reports since the last call.

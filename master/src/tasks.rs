@@ -12,12 +12,12 @@ pub(crate) mod version_upgrade;
 pub(crate) mod watch;
 
 use crate::leader::Leader;
-use crate::server::{DiskUsage, Master};
+use crate::server::{DiskUsage, Master, StoreSpace};
 use common::limits::{CHUNK_BYTES_MAX, CLIENT_ANSWERS_MS, ORPHAN_UNEXTENDED_FULL_MS, has_space};
 use common::wire::health::events::{EventKind, Note};
 use common::{Principal, SessionId, StoreId};
 use master_core::leader::{Conversions, HolderEnd, Repairs};
-use master_core::{AccessCommand, Command, ExpiredBefore, claimed_before, open_before};
+use master_core::{AccessCommand, Command, ExpiredBefore, Metadata, claimed_before, open_before};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -155,15 +155,18 @@ async fn end_holders(leader: &Leader, term: u64) -> bool {
     !ending.is_empty()
 }
 
+/// A store's disk usage according to the replicated state.
+fn recorded_space(state: &Metadata, id: StoreId) -> Option<StoreSpace> {
+    state.store(id).map(|store| StoreSpace { capacity: store.register.capacity, used: store.register.used })
+}
+
 async fn put_usage(leader: &Leader, mut reported: DiskUsage) {
     {
         let state = leader.state();
-        reported.retain(|id, said| {
-            state.store(*id).is_some_and(|s| (s.register.capacity, s.register.used) != *said)
-        });
+        reported.retain(|id, space| recorded_space(&state, *id).is_some_and(|known| known != *space));
     }
     if !reported.is_empty() {
-        let stores = reported.into_iter().map(|(id, (capacity, used))| (id, capacity, used)).collect();
+        let stores = reported.into_iter().map(|(id, space)| (id, space.capacity, space.used)).collect();
         let _ = leader.propose(Command::Usage { stores }, None).await;
     }
 }
@@ -171,15 +174,15 @@ async fn put_usage(leader: &Leader, mut reported: DiskUsage) {
 /// Whether a store has reported that it is full, but still gets new chunks. Writes to them would be refused.
 fn has_filled_up(leader: &Leader, reported: &DiskUsage) -> bool {
     let state = leader.state();
-    reported.iter().any(|(id, said)| {
-        state.store(*id).is_some_and(|s| fills_up((s.register.capacity, s.register.used), *said))
-    })
+    reported
+        .iter()
+        .any(|(id, space)| recorded_space(&state, *id).is_some_and(|known| fills_up(known, *space)))
 }
 
 /// Whether a store has space for a chunk according to the state, but has none according to its report.
-fn fills_up(known: (u64, u64), said: (u64, u64)) -> bool {
-    let takes_chunks = |(capacity, used)| has_space(capacity, used, CHUNK_BYTES_MAX);
-    takes_chunks(known) && !takes_chunks(said)
+fn fills_up(known: StoreSpace, reported: StoreSpace) -> bool {
+    let takes_chunks = |StoreSpace { capacity, used }| has_space(capacity, used, CHUNK_BYTES_MAX);
+    takes_chunks(known) && !takes_chunks(reported)
 }
 
 /// The log time against which expiry is measured. Locks the state.
@@ -228,7 +231,8 @@ mod tests {
 
     #[test]
     fn only_a_store_that_has_just_become_full_is_reported_early() {
-        let (empty, half, full) = ((300 << 20, 0), (300 << 20, 100 << 20), (300 << 20, 290 << 20));
+        let [empty, half, full] =
+            [0, 100, 290].map(|mib| StoreSpace { capacity: 300 << 20, used: mib << 20 });
         assert!(fills_up(empty, full) && fills_up(half, full));
         assert!(!fills_up(empty, half), "it has space");
         assert!(!fills_up(full, full) && !fills_up(full, half), "this is known already, or not urgent");

@@ -93,7 +93,8 @@ impl<'a> BodyReader<'a> {
     /// the body is a part.
     pub fn new(
         raw: &'a mut RawBody,
-        (payload, length): (&Payload, u64),
+        payload: &Payload,
+        length: u64,
         expected: Expected,
         wanted: Option<Algorithm>,
     ) -> BodyReader<'a> {

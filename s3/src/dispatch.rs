@@ -154,7 +154,7 @@ impl Exchange<'_> {
         let (head, memory) = (fields.head(&request)?, self.admit(Caller::Guest(s3_key.client))?);
         check_wishes(shared, &head, &target).await?;
         let call = Call::new(shared.clone(), head, target, s3_key, Payload::Unsigned, memory);
-        Ok(with_encryption(shared, ops::post::object(call, (fields, form), policy.lengths, sent).await?))
+        Ok(with_encryption(shared, ops::post::object(call, fields, form, policy.lengths, sent).await?))
     }
 
     /// Applies admission control. `caller` may name an S3 key only after the signature is verified.

@@ -110,8 +110,8 @@ impl Gateway {
     pub fn start(client: Client, options: Options) -> BoxFuture<'static, Result<Gateway, StartError>> {
         Box::pin(async move {
             let certificate = match options.tls {
-                Some(files) => {
-                    Some(http::tls::Certificate::read(files).await.map_err(StartError::Certificate)?)
+                Some((chain, key)) => {
+                    Some(http::tls::Certificate::read(chain, key).await.map_err(StartError::Certificate)?)
                 }
                 None => None,
             };

@@ -133,7 +133,7 @@ impl Call {
             return Err(Kind::EntityTooLarge.because("the XML of a request can have 8 MiB at most"));
         }
         let memory = self.memory.reserve(2 * length).await?;
-        let mut reader = BodyReader::new(body, (&self.payload, length), expected, None);
+        let mut reader = BodyReader::new(body, &self.payload, length, expected, None);
         let mut document = Vec::with_capacity(length as usize);
         while let Some(data) = reader.next().await? {
             document.extend_from_slice(&data);

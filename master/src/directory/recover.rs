@@ -244,6 +244,9 @@ struct StoreListings {
     access: BTreeMap<(u128, Option<ServerId>), AccessList>,
 }
 
+/// A chunkserver's id and the key in its certificate.
+type CertifiedServer = (ServerId, PublicKey);
+
 /// One page of a store's report.
 #[derive(Default)]
 struct Listing {
@@ -305,7 +308,7 @@ impl SurveyServer {
         }
     }
 
-    fn registers(&self, register: Register, by: Option<(ServerId, PublicKey)>) -> StoreReply {
+    fn registers(&self, register: Register, by: Option<CertifiedServer>) -> StoreReply {
         let id = match self.state.stores().may_report_chunks(&register, &self.lost) {
             Ok(Some(id)) => id,
             Ok(None) => return StoreReply::RequestChunks { after: None },
@@ -356,14 +359,15 @@ impl SurveyServer {
 
 impl StoreListings {
     /// Adds one page of the access list that the store's chunkserver last received.
-    fn add_access(&mut self, from: (u128, Option<ServerId>), part: AccessList, last: bool) {
+    fn add_access(&mut self, uuid: u128, server: Option<ServerId>, part: AccessList, last: bool) {
+        let from = (uuid, server);
         let mut list =
             self.access.remove(&from).filter(|list| list.version == part.version).unwrap_or_default();
         list.version = part.version;
         list.clients.extend(part.clients);
         list.removed.extend(part.removed);
         if last {
-            self.survey.add_access(from.1, list);
+            self.survey.add_access(server, list);
         } else if list.clients.len() <= CLIENTS_MAX {
             self.access.insert(from, list);
         }
@@ -386,6 +390,7 @@ impl Handler for SurveyServer {
             PeerIdentity::Member { who: Principal::Server(server), key } => Some((server, key)),
             _ => None,
         };
+        let server = by.map(|(server, _)| server);
         let reply = match frame.header.kind {
             Kind::StoreRequest if !self.is_chunkserver(caller) => Code::NoRight.into(),
             Kind::StoreRequest => match common::wire::decode(&frame.body) {
@@ -393,20 +398,18 @@ impl Handler for SurveyServer {
                 Ok(StoreRequest::AskPosition { uuid }) => {
                     Reply::new(StoreReply::Position(self.state.position_of(uuid)), vec![])
                 }
-                Ok(StoreRequest::ReportChunks { uuid, chunks, last }) => {
-                    let by = by.map(|(server, _)| server);
-                    Reply::new(self.holds(uuid, Listing { chunks, ..Listing::default() }, last, by), vec![])
-                }
+                Ok(StoreRequest::ReportChunks { uuid, chunks, last }) => Reply::new(
+                    self.holds(uuid, Listing { chunks, ..Listing::default() }, last, server),
+                    vec![],
+                ),
                 Ok(StoreRequest::ReportStrips { uuid, strips, cluster, last, removals: Late(removals) }) => {
-                    let by = by.map(|(server, _)| server);
                     let listing = Listing { chunks: vec![], strips, removals, cluster };
-                    Reply::new(self.holds(uuid, listing, last, by), vec![])
+                    Reply::new(self.holds(uuid, listing, last, server), vec![])
                 }
                 Ok(StoreRequest::ReportAccess { uuid, version, clients, removed, last }) => {
                     let clients = clients.into_iter().map(|id| (id, StoreRight::Read)).collect();
                     let part = AccessList { version, clients, removed, ..AccessList::default() };
-                    let from = (uuid, by.map(|(server, _)| server));
-                    self.listings.lock().expect("never poisoned").add_access(from, part, last);
+                    self.listings.lock().expect("never poisoned").add_access(uuid, server, part, last);
                     Reply::new(StoreReply::Done, vec![])
                 }
                 // This makes the store register.

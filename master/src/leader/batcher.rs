@@ -26,7 +26,7 @@ struct Batch<T> {
 }
 
 impl<T> Batch<T> {
-    fn push(&mut self, (command, bytes): (T, usize)) {
+    fn push(&mut self, command: T, bytes: usize) {
         self.commands.push(command);
         self.bytes += bytes;
     }
@@ -60,7 +60,7 @@ impl<T> Batcher<T> {
     pub async fn next(&mut self) -> Vec<T> {
         let mut batch = Batch { commands: vec![], bytes: 0 };
         match self.queue.recv().await {
-            Some(first) => batch.push(first),
+            Some((command, bytes)) => batch.push(command, bytes),
             None => return vec![],
         }
         if self.expected > 1 {
@@ -70,9 +70,9 @@ impl<T> Batcher<T> {
         let until = Instant::now() + self.patience;
         loop {
             while !batch.is_full()
-                && let Ok(more) = self.queue.try_recv()
+                && let Ok((command, bytes)) = self.queue.try_recv()
             {
-                batch.push(more);
+                batch.push(command, bytes);
             }
             if batch.is_full() || batch.commands.len() >= self.expected || Instant::now() >= until {
                 break;
@@ -80,7 +80,7 @@ impl<T> Batcher<T> {
             tokio::select! {
                 biased;
                 more = self.queue.recv() => match more {
-                    Some(more) => batch.push(more),
+                    Some((command, bytes)) => batch.push(command, bytes),
                     None => break,
                 },
                 () = self.pause.until(until) => break,

@@ -3,7 +3,7 @@
 use super::Rpc;
 use super::caches::{self, ForCache};
 use super::capabilities::with_capabilities;
-use super::client::Change;
+use super::client::{Caller, Change};
 use super::denied::{Denied, Served, deny, refusal};
 use crate::certificates::enable;
 use crate::raft::members;
@@ -175,6 +175,7 @@ impl Rpc {
         // gets a stored reply, and `PrimarySilent` may wait for a new primary: by then the chunk may be
         // outside the client's directory.
         let is_judged_with_answer = matches!(answerer, Answerer::Names | Answerer::State);
+        let client = Caller { identity: &caller, limits: by, asker, cache: cache.as_mut() };
         let reply = match request {
             MasterRequest::Access(request) => self.access(&caller, request).await,
             MasterRequest::ChangeMasters { change: MasterChange::Add { id, addr }, .. }
@@ -191,9 +192,9 @@ impl Rpc {
             }
             MasterRequest::Mutate { request, lowest, mutation } => {
                 let change = Change { request, lowest, mutation, event: event.as_deref() };
-                self.mutate(&caller, by, cache.as_mut(), change).await
+                self.mutate(client, change).await
             }
-            request => self.client(&caller, by, (asker, cache.as_mut()), (request, answerer)).await,
+            request => self.client(client, request, answerer).await,
         };
         let reply = reply.unwrap_or_else(MasterReply::from);
         if let Some(event) = event {

@@ -29,17 +29,19 @@ const IDLE: Duration = Duration::from_secs(60);
 struct Sending {
     pieces: mpsc::Receiver<Vec<u8>>,
     /// The last piece sent, kept for a retry after a lost reply.
-    last: (u64, Vec<u8>),
+    last_piece: Vec<u8>,
+    last_offset: u64,
 }
 
 impl Sending {
     /// The piece at this offset. An empty one is the end.
     async fn piece(&mut self, from: u64) -> Option<Vec<u8>> {
-        let next = self.last.0 + self.last.1.len() as u64;
+        let next = self.last_offset + self.last_piece.len() as u64;
         if from == next {
-            self.last = (from, self.pieces.recv().await.unwrap_or_default());
+            self.last_piece = self.pieces.recv().await.unwrap_or_default();
+            self.last_offset = from;
         }
-        (from == self.last.0).then(|| self.last.1.clone())
+        (from == self.last_offset).then(|| self.last_piece.clone())
     }
 }
 
@@ -60,7 +62,8 @@ impl Backups {
                 if known.len() >= BACKUPS_MAX {
                     return MasterReply::refused(Code::Busy, "other backups are being made");
                 }
-                match begin(copy()) {
+                let (description, state) = copy();
+                match begin(description, state) {
                     Ok(sending) => drop(known.insert(id, (Instant::now(), sending))),
                     Err(error) => return MasterReply::refused(Code::Unavailable, error),
                 }
@@ -91,7 +94,7 @@ impl Backups {
     }
 }
 
-fn begin((description, state): (Description, Metadata)) -> std::io::Result<Arc<tokio::sync::Mutex<Sending>>> {
+fn begin(description: Description, state: Metadata) -> std::io::Result<Arc<tokio::sync::Mutex<Sending>>> {
     let (out, pieces) = mpsc::channel(PIECES);
     std::thread::Builder::new().name("backup".into()).spawn(move || {
         crate::raft::state_machine::be_nice();
@@ -109,7 +112,7 @@ fn begin((description, state): (Description, Metadata)) -> std::io::Result<Arc<t
         // Sending fails only if the client has gone away.
         let _ = sent.and_then(|()| out.blocking_send(piece));
     })?;
-    Ok(Arc::new(tokio::sync::Mutex::new(Sending { pieces, last: (0, vec![]) })))
+    Ok(Arc::new(tokio::sync::Mutex::new(Sending { pieces, last_piece: vec![], last_offset: 0 })))
 }
 
 impl Rpc {

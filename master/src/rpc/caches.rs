@@ -37,7 +37,9 @@ impl ForCache {
     /// Runs a lookup, and atomically registers which of its results the mount may cache.
     pub fn read<T>(
         &mut self,
-        (state, leases, now): (&Metadata, &mut CacheLeases, Time),
+        state: &Metadata,
+        leases: &mut CacheLeases,
+        now: Time,
         request: &MasterRequest,
         read: impl FnOnce(&Metadata) -> T,
     ) -> T {

@@ -8,7 +8,8 @@ use crate::leader::NotServing;
 use common::limits::NAME_BYTES_MAX;
 use common::wire::Late;
 use common::wire::chunk_master::{
-    LateBeat, LateRenewal, LogEntry, StoreDetails, StoreHeartbeat, StoreReply, StoreRequest, TruncationCursor,
+    LateBeat, LateRenewal, LogEntry, Register, StoreDetails, StoreHeartbeat, StoreReply, StoreRequest,
+    TruncationCursor,
 };
 use common::wire::health::events::{EventKind, Note};
 use common::wire::slow::SlowRequest;
@@ -119,9 +120,10 @@ impl Rpc {
                 let late = Late(LateRenewal { jobs, fences: Late(fences) });
                 StoreReply::RenewedAccess { renewal, heard, truncated, access, late }
             }
-            StoreRequest::Exited { uuid, incarnation } => self.exited(uuid, incarnation, None).await?,
+            StoreRequest::Exited { uuid, incarnation } => self.exited(uuid, incarnation, |_| true).await?,
             StoreRequest::ExitedFrom { uuid, incarnation, boot_id, dev_ino } => {
-                self.exited(uuid, incarnation, Some((boot_id, dev_ino))).await?
+                self.exited(uuid, incarnation, |known| known.boot_id == boot_id && known.dev_ino == dev_ino)
+                    .await?
             }
             StoreRequest::OutOfService { store, session } => {
                 let reply = self.propose(Command::StoreDown { store, session }, None).await;
@@ -144,7 +146,7 @@ impl Rpc {
             }
             StoreRequest::Corrupt { store, handle, epoch } => {
                 self.leader.observations.on_corruption(store, handle);
-                self.condemn((store, handle), epoch, true).await?
+                self.condemn(store, handle, epoch, true).await?
             }
             StoreRequest::Figures { store, session, figures, scrub_per_mille } => {
                 if self.read(|state| Ok(state.stores().session_of(store))).await? != Some(session) {
@@ -346,13 +348,11 @@ impl Rpc {
         })
     }
 
-    /// Ends the lease of a store whose parent process saw it exit. If given, the machine's boot id and the
-    /// directory's device and inode must match the registration.
-    async fn exited(&self, uuid: u128, incarnation: u64, place: Option<(u128, (u64, u64))>) -> Outcome {
+    /// Ends the lease of a store whose parent process saw it exit, provided that its registration `matches`.
+    async fn exited(&self, uuid: u128, incarnation: u64, matches: impl Fn(&Register) -> bool) -> Outcome {
         let found = self.read(|state| {
             let found = state.stores().by_uuid(uuid).filter(|(_, s)| s.register.incarnation == incarnation);
-            let found = found
-                .filter(|(_, s)| place.is_none_or(|place| place == (s.register.boot_id, s.register.dev_ino)));
+            let found = found.filter(|(_, s)| matches(&s.register));
             Ok(found.and_then(|(id, s)| s.session().map(|session| (id, session))))
         });
         let Some((store, session)) = found.await? else { return Ok(StoreReply::Done) };
@@ -363,7 +363,8 @@ impl Rpc {
     /// replaced if others are live.
     pub(super) async fn condemn(
         &self,
-        (store, handle): (StoreId, ChunkHandle),
+        store: StoreId,
+        handle: ChunkHandle,
         epoch: Epoch,
         by_itself: bool,
     ) -> Outcome {

@@ -32,6 +32,17 @@ const SETTLED: Duration = Duration::from_secs(4);
 /// Space that stores have freed is counted after this time at the latest.
 const ROOM_TOLD: Duration = Duration::from_secs(2);
 
+/// The authorized sender of a client request.
+pub(super) struct Caller<'a> {
+    pub identity: &'a PeerIdentity,
+    /// Set if the client is limited to a directory.
+    pub limits: Option<Limits>,
+    /// Identifies the directory delegations that are the client's own, which a lookup need not recall.
+    pub asker: Asker,
+    /// Set for a mount that caches names.
+    pub cache: Option<&'a mut ForCache>,
+}
+
 /// The fields of a `MasterRequest::Mutate`, with its audit event, if any.
 pub(super) struct Change<'a> {
     pub request: RequestId,
@@ -74,11 +85,11 @@ impl Rpc {
     /// Handles a client's request other than `Mutate`.
     pub(super) async fn client(
         &self,
-        caller: &PeerIdentity,
-        by: Option<Limits>,
-        (asker, cache): (Asker, Option<&mut ForCache>),
-        (request, answerer): (MasterRequest, Answerer),
+        caller: Caller<'_>,
+        request: MasterRequest,
+        answerer: Answerer,
     ) -> Served {
+        let by = caller.limits;
         match request {
             MasterRequest::Quotas { .. } => {
                 self.query_clone(move |s, _| s.answer(by.as_ref(), request)).await
@@ -88,7 +99,7 @@ impl Rpc {
                     move |state: &Metadata, now_ns| Ok(state.accounts(by.as_ref(), after, limit, now_ns));
                 self.query_clone(page).await.map(MasterReply::Accounts)
             }
-            _ if answerer == Answerer::Names => self.look_up(caller, by, (asker, cache), request).await,
+            _ if answerer == Answerer::Names => self.look_up(caller, request).await,
             _ if answerer == Answerer::State => self.query(|s| s.answer(by.as_ref(), request)).await,
             MasterRequest::SpaceExpected => {
                 *self.leader.space_requested.lock() = Some(Instant::now());
@@ -115,7 +126,7 @@ impl Rpc {
                 })
                 .await
             }
-            MasterRequest::Events(query) => self.events(caller, by, query).await,
+            MasterRequest::Events(query) => self.events(caller.identity, by, query).await,
             MasterRequest::Minutes => {
                 self.query(|state| Ok(MasterReply::Minutes(state.load_history().before(wall_ns())))).await
             }
@@ -147,9 +158,9 @@ impl Rpc {
             MasterRequest::Maintenance => self.maintenance().await,
             MasterRequest::Stops => self.stops().await,
             MasterRequest::Explain { handle } => self.explain(handle).await,
-            MasterRequest::Condemn { handle, epoch, store } => Ok(for_client(
-                self.condemn((store, handle), epoch, false).await.unwrap_or_else(|reply| reply),
-            )),
+            MasterRequest::Condemn { handle, epoch, store } => {
+                Ok(for_client(self.condemn(store, handle, epoch, false).await.unwrap_or_else(|reply| reply)))
+            }
             MasterRequest::Remaining { store } => self.remaining(store).await.map(MasterReply::Remaining),
             // Clients of earlier versions know only this reply.
             MasterRequest::Loss { store } => {
@@ -193,13 +204,9 @@ impl Rpc {
 
     /// Executes a mutation. A limited client's permissions are checked again when the log entry is applied,
     /// because a rename may precede it.
-    pub(super) async fn mutate(
-        &self,
-        caller: &PeerIdentity,
-        by: Option<Limits>,
-        cache: Option<&mut ForCache>,
-        Change { request, lowest, mutation, event }: Change<'_>,
-    ) -> Served {
+    pub(super) async fn mutate(&self, caller: Caller<'_>, change: Change<'_>) -> Served {
+        let Change { request, lowest, mutation, event } = change;
+        let by = caller.limits;
         let Description { flaw, rules, grows, .. } = describe_mutation(&mutation);
         flaw.map_or(Ok(()), Err)?;
         self.before_known(rules).await?;
@@ -218,7 +225,7 @@ impl Rpc {
                 None => change,
             }
         };
-        match self.propose_without_conflict(caller, cache, request, mutation, command).await? {
+        match self.propose_without_conflict(caller, request, mutation, command).await? {
             Reply::Client(MasterReply::Snapshots(taken)) => self.wait_until_snapshot_is_known(taken).await,
             Reply::Client(reply) => {
                 self.after_lock(lock, &reply).await?;

@@ -1,13 +1,14 @@
 //! Requests that may have to wait until another client returns the delegation of a directory.
 
 use super::Rpc;
-use super::caches::{Dropped, ForCache};
+use super::caches::Dropped;
+use super::client::Caller;
 use super::denied::{Served, deny, refusal};
 use crate::leader::NotServing;
 use common::limits::LOCK_WAIT_MS;
 use common::wire::client_master::{MasterReply, MasterRequest, Mutation};
 use common::wire::delegation::DelegationRequest;
-use common::{ClientId, Code, PeerIdentity, RequestId};
+use common::{ClientId, Code, RequestId};
 use master_core::{Asker, Command, DelegationConflict, Metadata, Reply, describe, describe_mutation};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -18,31 +19,26 @@ const RETURN_WAIT: Duration = Duration::from_millis(1000);
 impl Rpc {
     /// Answers a request about names. If it needs directories that are delegated to another client, it waits until
     /// they are returned.
-    pub(super) async fn look_up(
-        &self,
-        caller: &PeerIdentity,
-        by: Option<master_core::Limits>,
-        (asker, mut cache): (Asker, Option<&mut ForCache>),
-        request: MasterRequest,
-    ) -> Served {
+    pub(super) async fn look_up(&self, caller: Caller<'_>, request: MasterRequest) -> Served {
+        let Caller { identity, limits, asker, mut cache } = caller;
         let until = Instant::now() + RETURN_WAIT;
         let need = describe(&request).need;
         loop {
             self.leader.ensure_linearizable().await?;
             let read = |state: &Metadata| match state.delegation_conflict(asker, &request) {
                 Some(conflict) => Err(conflict),
-                None => Ok(state.answer(by.as_ref(), request.clone()).unwrap_or_else(refusal)),
+                None => Ok(state.answer(limits.as_ref(), request.clone()).unwrap_or_else(refusal)),
             };
             let answer = match &mut cache {
                 Some(cache) => self.leader.decide(|leadership, state, now| {
-                    cache.read((state, &mut leadership.caches, now), &request, read)
+                    cache.read(state, &mut leadership.caches, now, &request, read)
                 }),
                 None => read(&self.leader.state()).map(|reply| self.for_earlier_mounts(reply)),
             };
             match answer {
                 Ok(reply) => return Ok(reply),
                 Err(conflict) if self.delegations.wait_for_return(conflict, until).await => {
-                    self.permits_still(caller, need)?;
+                    self.permits_still(identity, need)?;
                 }
                 Err(conflict) => return Ok(still_delegated(&conflict)),
             }
@@ -62,8 +58,7 @@ impl Rpc {
     /// affected entries. Delegations are checked again when the entry is applied.
     pub(super) async fn propose_without_conflict(
         &self,
-        caller: &PeerIdentity,
-        mut cache: Option<&mut ForCache>,
+        Caller { identity, mut cache, .. }: Caller<'_>,
         request: RequestId,
         mut mutation: Mutation,
         command: impl Fn(Mutation) -> Command,
@@ -84,7 +79,7 @@ impl Rpc {
                 }
                 continue;
             }
-            if let Err(why) = self.permits_still(caller, need) {
+            if let Err(why) = self.permits_still(identity, need) {
                 return Ok(Reply::Client(refusal(why)));
             }
             let again = || command(mutation.clone());

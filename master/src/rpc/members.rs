@@ -68,8 +68,8 @@ impl Rpc {
         &self,
         is_enough: impl Fn(&Members) -> bool,
     ) -> Result<Members, Refusal> {
-        let (began, limit) =
-            (Instant::now(), Duration::from_millis(HEARTBEATS * RAFT_HEARTBEAT_MS * self.master.time_scale));
+        let began = Instant::now();
+        let limit = Duration::from_millis(HEARTBEATS * RAFT_HEARTBEAT_MS * self.master.time_scale);
         loop {
             let members = self.leader.members_heard(began.elapsed()).ok_or(Code::NotLeader)?;
             if is_enough(&members) || members.are_live() || began.elapsed() > limit {

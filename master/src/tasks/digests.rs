@@ -9,9 +9,12 @@ use std::time::Duration;
 /// How long each master may take to answer.
 const LIMIT: Duration = Duration::from_secs(1);
 
+/// The number of a log entry, and the state's digest after it, as in `Status::digest`.
+type DigestAt = (u64, u64);
+
 /// Whether two digests differ. `None` if they were taken after different log entries; a later comparison then
 /// decides.
-fn differs(own: (u64, u64), other: (u64, u64)) -> Option<bool> {
+fn differs(own: DigestAt, other: DigestAt) -> Option<bool> {
     (own.0 == other.0).then_some(own.1 != other.1)
 }
 

@@ -13,7 +13,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The shortest and the longest pause between two reports.
-const PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(5));
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Within these bounds, the pause is this many times as long as the last report took.
 const PAUSE_FACTOR: u32 = 50;
 /// How often a follower checks whether it has become the leader.
@@ -46,7 +47,7 @@ async fn lead(master: &Master, term: u64) {
         let is_known = master.live_stores().await.is_ok();
         let began = Instant::now();
         let report = if is_known { master.health_report().await.ok() } else { None };
-        let pause = (began.elapsed() * PAUSE_FACTOR).clamp(PAUSES.0, PAUSES.1);
+        let pause = (began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
         master.last_health.lock().clone_from(&report);
         if let Some(report) = report {
             if master.keeps_events() {

@@ -213,6 +213,9 @@ pub fn type_in_header(head: &Head, algorithm: Option<Algorithm>) -> Result<Optio
     }
 }
 
+/// The name and value of the header that follows an `aws-chunked` body.
+pub type Trailer = (String, String);
+
 /// The digests that a request declares for its body.
 #[derive(Clone, Debug, Default)]
 pub struct Expected {
@@ -252,12 +255,7 @@ impl Expected {
     }
 
     /// Compares the declared digests, including the one in `trailer`, with those computed from the body.
-    pub fn check(
-        self,
-        md5: [u8; 16],
-        found: Option<&Checksum>,
-        trailer: Option<(String, String)>,
-    ) -> Result<()> {
+    pub fn check(self, md5: [u8; 16], found: Option<&Checksum>, trailer: Option<Trailer>) -> Result<()> {
         let value = match (self.algorithm, self.value, trailer) {
             (None, _, None) => None,
             (Some(_), Some(value), None) => Some(value),

@@ -2,6 +2,7 @@
 //! signature is checked: nothing may be made visible before `finish` has succeeded.
 
 use crate::auth::signature::ChunkSigner;
+use crate::body::checksum::Trailer;
 use crate::http::error::{Error, Kind, Result};
 use bytes::{Buf, Bytes};
 use ring::digest::{Context, SHA256};
@@ -112,7 +113,7 @@ impl Decoder {
     }
 
     /// Checks the end of the body. Returns name and value of its trailing header.
-    pub fn finish(self) -> Result<Option<(String, String)>> {
+    pub fn finish(self) -> Result<Option<Trailer>> {
         if self.state != State::Trailer {
             return Err(Kind::IncompleteBody.because("the body ends before its last chunk"));
         }

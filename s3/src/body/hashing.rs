@@ -113,15 +113,16 @@ impl Hashing {
 
     pub async fn finish(self) -> Digests {
         let other = match self.other {
-            Some(other) => Some(checksum(other).await),
+            Some((algorithm, lane)) => Some(checksum(algorithm, lane).await),
             None => None,
         };
         let md5 = self.md5.finish().await.try_into().expect("an MD5 has 16 bytes");
-        Digests { md5, crc: checksum(self.crc).await, other }
+        let (algorithm, lane) = self.crc;
+        Digests { md5, crc: checksum(algorithm, lane).await, other }
     }
 }
 
-async fn checksum((algorithm, lane): (Algorithm, Lane)) -> Checksum {
+async fn checksum(algorithm: Algorithm, lane: Lane) -> Checksum {
     Checksum::new(algorithm, lane.finish().await).expect("the algorithm has made it")
 }
 

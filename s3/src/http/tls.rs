@@ -11,18 +11,23 @@ use tokio_rustls::TlsAcceptor;
 const READ_EVERY: Duration = Duration::from_secs(2);
 
 /// The contents of the files with the chain and with the key.
-type Pems = (Vec<u8>, Vec<u8>);
+#[derive(PartialEq)]
+struct Pems {
+    chain: Vec<u8>,
+    key: Vec<u8>,
+}
 
 pub struct Certificate {
-    files: (PathBuf, PathBuf),
+    chain_file: PathBuf,
+    key_file: PathBuf,
     in_use: Mutex<(Pems, TlsAcceptor)>,
 }
 
 impl Certificate {
-    pub async fn read(files: (PathBuf, PathBuf)) -> Result<Certificate, String> {
-        let pems = (read(&files.0).await?, read(&files.1).await?);
-        let acceptor = acceptor(&files, &pems)?;
-        Ok(Certificate { files, in_use: Mutex::new((pems, acceptor)) })
+    pub async fn read(chain_file: PathBuf, key_file: PathBuf) -> Result<Certificate, String> {
+        let pems = Pems { chain: read(&chain_file).await?, key: read(&key_file).await? };
+        let acceptor = acceptor(&chain_file, &key_file, &pems)?;
+        Ok(Certificate { chain_file, key_file, in_use: Mutex::new((pems, acceptor)) })
     }
 
     pub fn acceptor(&self) -> TlsAcceptor {
@@ -44,12 +49,12 @@ impl Certificate {
     }
 
     async fn reload(&self) -> Result<(), String> {
-        let pems = (read(&self.files.0).await?, read(&self.files.1).await?);
+        let pems = Pems { chain: read(&self.chain_file).await?, key: read(&self.key_file).await? };
         let mut in_use = self.in_use.lock().expect("never poisoned");
         if in_use.0 != pems {
-            let acceptor = acceptor(&self.files, &pems)?;
+            let acceptor = acceptor(&self.chain_file, &self.key_file, &pems)?;
             *in_use = (pems, acceptor);
-            tracing::info!(file = %self.files.0.display(), "using a new certificate");
+            tracing::info!(file = %self.chain_file.display(), "using a new certificate");
         }
         Ok(())
     }
@@ -59,8 +64,8 @@ async fn read(file: &Path) -> Result<Vec<u8>, String> {
     tokio::fs::read(file).await.map_err(|error| format!("cannot read {}: {error}", file.display()))
 }
 
-fn acceptor(files: &(PathBuf, PathBuf), (chain, key): &Pems) -> Result<TlsAcceptor, String> {
-    let (chain_file, key_file) = (files.0.display(), files.1.display());
+fn acceptor(chain_file: &Path, key_file: &Path, Pems { chain, key }: &Pems) -> Result<TlsAcceptor, String> {
+    let (chain_file, key_file) = (chain_file.display(), key_file.display());
     let chain = CertificateDer::pem_slice_iter(chain).collect::<Result<Vec<_>, _>>().ok();
     let chain = chain.filter(|chain| !chain.is_empty());
     let chain = chain.ok_or_else(|| format!("{chain_file} has no certificate in PEM"))?;
@@ -86,21 +91,25 @@ mod tests {
         let pem = |name: &str, der: &[u8]| {
             format!("-----BEGIN {name}-----\n{}\n-----END {name}-----\n", BASE64.encode(der)).into_bytes()
         };
-        (pem("CERTIFICATE", made.cert.der()), pem("PRIVATE KEY", &made.signing_key.serialize_der()))
+        Pems {
+            chain: pem("CERTIFICATE", made.cert.der()),
+            key: pem("PRIVATE KEY", &made.signing_key.serialize_der()),
+        }
     }
 
     #[tokio::test]
     async fn a_new_certificate_is_used_as_soon_as_its_key_is_there() {
         let dir = tempfile::tempdir().unwrap();
-        let (files, old, new) = ((dir.path().join("cert"), dir.path().join("key")), new_pems(), new_pems());
-        std::fs::write(&files.0, &old.0).unwrap();
-        std::fs::write(&files.1, &old.1).unwrap();
-        let certificate = Certificate::read(files.clone()).await.unwrap();
+        let [chain_file, key_file] = ["cert", "key"].map(|name| dir.path().join(name));
+        let (old, new) = (new_pems(), new_pems());
+        std::fs::write(&chain_file, &old.chain).unwrap();
+        std::fs::write(&key_file, &old.key).unwrap();
+        let certificate = Certificate::read(chain_file.clone(), key_file.clone()).await.unwrap();
         let first = certificate.acceptor();
         let is_first = || Arc::ptr_eq(certificate.acceptor().config(), first.config());
-        std::fs::write(&files.0, &new.0).unwrap();
+        std::fs::write(&chain_file, &new.chain).unwrap();
         assert!(certificate.reload().await.is_err() && is_first());
-        std::fs::write(&files.1, &new.1).unwrap();
+        std::fs::write(&key_file, &new.key).unwrap();
         assert!(certificate.reload().await.is_ok() && !is_first());
     }
 }

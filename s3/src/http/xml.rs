@@ -128,7 +128,7 @@ pub struct Document {
 impl Document {
     /// Reads an element `root` with 1 to `most` elements `item`. Spaces in text stay, since keys can have
     /// them.
-    pub fn parse(body: &[u8], root: &str, (item, most): (&str, usize)) -> Result<Document> {
+    pub fn parse(body: &[u8], root: &str, item: &str, most: usize) -> Result<Document> {
         let mut reader = Reader::from_str(str::from_utf8(body).map_err(malformed)?);
         reader.config_mut().expand_empty_elements = true;
         let (mut document, mut text) = (Document::default(), String::new());
@@ -234,7 +234,7 @@ mod tests {
     use proptest::prelude::*;
 
     fn parse(text: &str) -> Result<Document> {
-        Document::parse(text.as_bytes(), "D", ("O", 3))
+        Document::parse(text.as_bytes(), "D", "O", 3)
     }
 
     #[test]
@@ -293,7 +293,7 @@ mod tests {
             let text = xml.finish();
             let document = parse(&text).unwrap();
             prop_assert_eq!(document.items[0].get("K"), Some(&*key));
-            prop_assert!(Document::parse(&text.as_bytes()[..cut % text.len()], "D", ("O", 3)).is_err());
+            prop_assert!(Document::parse(&text.as_bytes()[..cut % text.len()], "D", "O", 3).is_err());
         }
 
         #[test]

@@ -128,7 +128,9 @@ mod tests {
         #[test]
         fn pages_add_up_to_the_listing(
             keys in btree_set("[ab/é-]{1,5}", 0..60),
-            (prefix, delimiter, start) in ("[ab/]{0,2}", "/|[ab/é-]{0,2}", "[ab/é-]{0,3}"),
+            prefix in "[ab/]{0,2}",
+            delimiter in "/|[ab/é-]{0,2}",
+            start in "[ab/é-]{0,3}",
             most in 1..8usize,
             efforts in vec(0..9usize, 0..5),
         ) {

@@ -74,7 +74,7 @@ pub struct Chosen {
 
 impl Chosen {
     pub fn parse_list(body: &[u8]) -> Result<Vec<Chosen>> {
-        let document = Document::parse(body, "CompleteMultipartUpload", ("Part", PARTS_MAX.into()))?;
+        let document = Document::parse(body, "CompleteMultipartUpload", "Part", PARTS_MAX.into())?;
         let list = document.items.iter().map(Chosen::of).collect::<Result<Vec<_>>>()?;
         if !list.is_sorted_by(|a, b| a.number < b.number) {
             return Err(Kind::InvalidPartOrder.because("the numbers of the parts must ascend"));

@@ -68,8 +68,8 @@ async fn complete(call: &Call, list: &[Chosen]) -> Result<(ObjectInfo, Attribute
 
 /// The algorithm of the object's checksum, if that is made of the checksums of the parts. A SHA always is.
 fn composed_algorithm(head: &Head, upload: &Upload) -> Result<Option<Algorithm>> {
-    let (begun, asked) =
-        (Note::UploadChecksumType.get(&upload.attributes), checksum::type_in_header(head, upload.algorithm)?);
+    let begun = Note::UploadChecksumType.get(&upload.attributes);
+    let asked = checksum::type_in_header(head, upload.algorithm)?;
     if let Some((begun, asked)) = begun.zip(asked).filter(|(begun, asked)| begun != asked) {
         return Err(Kind::BadDigest
             .because(format!("the upload was begun with the checksum type {begun}, not {asked}")));

@@ -54,7 +54,7 @@ pub async fn many(call: Call, body: &mut RawBody) -> Result<Answer> {
         return Err(Kind::InvalidRequest.because(message));
     }
     let (body, _memory) = call.document(body, expected).await?;
-    let document = Document::parse(&body, "Delete", ("Object", KEYS_MAX))?;
+    let document = Document::parse(&body, "Delete", "Object", KEYS_MAX)?;
     let keys =
         document.items.iter().map(|item| item.get("Key").ok_or_else(|| malformed("an object has no Key")));
     let keys = keys.collect::<Result<Vec<_>>>()?;

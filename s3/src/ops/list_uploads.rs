@@ -54,7 +54,7 @@ pub async fn uploads(call: Call) -> Result<Answer> {
     let query = Query::of(&call.head, "max-uploads")?;
     let key_marker = call.head.param("key-marker").unwrap_or("");
     let id_marker = call.head.param("upload-id-marker").filter(|id| !id.is_empty());
-    let mut page = first_uploads(&call, &query, (key_marker, id_marker)).await?;
+    let mut page = first_uploads(&call, &query, key_marker, id_marker).await?;
     let is_truncated = page.len() > query.most && page.pop_last().is_some() && query.most > 0;
     let mut xml = Xml::new("ListMultipartUploadsResult");
     xml.text("Bucket", &call.target.bucket).text("MaxUploads", query.most);
@@ -77,7 +77,8 @@ pub async fn uploads(call: Call) -> Result<Answer> {
 async fn first_uploads(
     call: &Call,
     query: &Query<'_>,
-    (key_marker, id_marker): (&str, Option<&str>),
+    key_marker: &str,
+    id_marker: Option<&str>,
 ) -> Result<BTreeSet<(String, Option<String>)>> {
     // An S3 key sees the uploads of the keys that it may list.
     call.bucket.list_page(query.prefix.as_bytes(), b"", true, 1).await?;

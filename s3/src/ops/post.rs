@@ -20,7 +20,8 @@ use std::ops::RangeInclusive;
 /// `lengths` are those that the policy allows, and `sent` is the length of the whole form, if that is known.
 pub async fn object(
     call: Call,
-    (fields, form): (Fields, Form<'_>),
+    fields: Fields,
+    form: Form<'_>,
     lengths: RangeInclusive<u64>,
     sent: Option<u64>,
 ) -> Result<Answer> {
@@ -31,7 +32,7 @@ pub async fn object(
     if most >= ASK_FIRST_BYTES_MIN {
         commit.check_early().await?;
     }
-    let (staged, digests) = receive(&call, form, (lengths, most), expected).await?;
+    let (staged, digests) = receive(&call, form, lengths, most, expected).await?;
     let info = publish(&call, &commit, attributes, &staged, &digests).await?;
     Ok(success(&call, &fields, &etag(key, &info)))
 }
@@ -40,7 +41,8 @@ pub async fn object(
 async fn receive(
     call: &Call,
     mut form: Form<'_>,
-    (lengths, most): (RangeInclusive<u64>, u64),
+    lengths: RangeInclusive<u64>,
+    most: u64,
     expected: Expected,
 ) -> Result<(Option<Staged>, Digests)> {
     let _memory = call.memory.reserve(most).await?;

@@ -4,7 +4,8 @@ use super::text::whole;
 use maud::{Markup, Render, html};
 
 /// Width and height in the chart's own units. The page stretches it.
-const SIZE: (f64, f64) = (1000.0, 100.0);
+const WIDTH: f64 = 1000.0;
+const HEIGHT: f64 = 100.0;
 /// The style sheet has this many colours for lines.
 const COLOURS: usize = 6;
 
@@ -53,10 +54,9 @@ fn end_of_axis(most: f64) -> f64 {
 
 /// The points of a line between gaps. `share` is the height of a value, from 0 to 1.
 fn points(values: &[Option<f64>], share: impl Fn(f64) -> f64) -> Vec<String> {
-    let (width, height) = SIZE;
-    let step = width / (values.len().max(2) - 1) as f64;
+    let step = WIDTH / (values.len().max(2) - 1) as f64;
     let point = |(n, value): (usize, &Option<f64>)| {
-        value.map(|value| format!("{:.1},{:.1}", n as f64 * step, height * (1.0 - share(value))))
+        value.map(|value| format!("{:.1},{:.1}", n as f64 * step, HEIGHT * (1.0 - share(value))))
     };
     let points: Vec<Option<String>> = values.iter().enumerate().map(point).collect();
     let parts = points.split(Option::is_none).filter(|part| !part.is_empty());
@@ -83,14 +83,14 @@ impl Chart {
 
 impl Render for Chart {
     fn render(&self) -> Markup {
-        let ((low, high), (width, height)) = (self.axis(), SIZE);
+        let (low, high) = self.axis();
         let share = |value: f64| match self.is_logarithmic {
             true => (value.max(low) / low).ln() / (high / low).ln(),
             false => value / high,
         };
         let steps = if self.is_logarithmic { (high / low).log10().round() as u32 } else { 2 };
         let class = |n: usize| format!("line{}", n % COLOURS);
-        let x = |share: f64| format!("{:.1}", share * width);
+        let x = |share: f64| format!("{:.1}", share * WIDTH);
         let mut kinds: Vec<&str> = self.marks.iter().map(|mark| mark.kind).collect();
         kinds.sort_unstable();
         kinds.dedup();
@@ -106,15 +106,15 @@ impl Render for Chart {
                 div.plot {
                     span.top { (whole(high as u64)) }
                     span.bottom { (whole(low as u64)) }
-                    svg viewBox=(format!("0 0 {width} {height}")) preserveAspectRatio="none" role="img" aria-label=(self.title) {
-                        @for y in (0..=steps).map(|n| format!("{:.1}", height * f64::from(n) / f64::from(steps))) {
-                            line.grid x1="0" x2=(width) y1=(y) y2=(y) {}
+                    svg viewBox=(format!("0 0 {WIDTH} {HEIGHT}")) preserveAspectRatio="none" role="img" aria-label=(self.title) {
+                        @for y in (0..=steps).map(|n| format!("{:.1}", HEIGHT * f64::from(n) / f64::from(steps))) {
+                            line.grid x1="0" x2=(WIDTH) y1=(y) y2=(y) {}
                         }
                         @for Mark { from, to, kind, text } in &self.marks {
                             @if to > from {
-                                rect class={ "mark " (kind) } x=(x(*from)) width=(x(to - from)) height=(height) { title { (text) } }
+                                rect class={ "mark " (kind) } x=(x(*from)) width=(x(to - from)) height=(HEIGHT) { title { (text) } }
                             } @else {
-                                line class={ "mark " (kind) } x1=(x(*from)) x2=(x(*from)) y2=(height) { title { (text) } }
+                                line class={ "mark " (kind) } x1=(x(*from)) x2=(x(*from)) y2=(HEIGHT) { title { (text) } }
                             }
                         }
                         @for (n, line) in self.lines.iter().enumerate() {

@@ -13,8 +13,10 @@ pub const SECRET: &[u8] = b"wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY";
 const CREDENTIAL: &str = "AKIAIOSFODNN7EXAMPLE/20130524/us-east-1/s3/aws4_request";
 /// 20130524T000000Z.
 pub const NOW: u64 = 1_369_353_600;
-const HOST: (&str, &str) = ("host", "examplebucket.s3.amazonaws.com");
-const NO_BODY: (&str, &str) =
+/// The name and value of a header.
+type Header = (&'static str, &'static str);
+const HOST: Header = ("host", "examplebucket.s3.amazonaws.com");
+const NO_BODY: Header =
     ("x-amz-content-sha256", "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855");
 const V2_EXPIRES: u64 = 1_175_139_620;
 /// The signatures of the two requests of `chunked_example`.

@@ -70,10 +70,9 @@ struct Frame {
     data_bytes: usize,
 }
 
-/// The chunks of a body, and the value of its trailing header if it has one.
-fn content() -> impl Strategy<Value = (Vec<Vec<u8>>, Option<u32>)> {
+fn chunks() -> impl Strategy<Value = Vec<Vec<u8>>> {
     let byte = proptest::sample::select(&b"0a;\r\n\xff"[..]);
-    (vec(vec(byte, 1..20), 0..4), any::<Option<u32>>())
+    vec(vec(byte, 1..20), 0..4)
 }
 
 /// Signs a body as a client does. Also returns the signatures.
@@ -176,8 +175,11 @@ proptest! {
 
     #[test]
     fn signed_chunks_give_their_data_unless_one_is_left_out_repeated_or_moved(
-        (chunks, trailer) in content(),
-        (change, a, b) in (0..4, any::<Index>(), any::<Index>()),
+        chunks in chunks(),
+        trailer in any::<Option<u32>>(),
+        change in 0..4,
+        a in any::<Index>(),
+        b in any::<Index>(),
         sizes in vec(1..200usize, 1..4),
     ) {
         let (frames, _) = signed(&chunks, trailer);
@@ -196,7 +198,8 @@ proptest! {
 
     #[test]
     fn a_changed_signed_body_is_refused_unless_only_its_framing_differs(
-        (chunks, trailer) in content(),
+        chunks in chunks(),
+        trailer in any::<Option<u32>>(),
         edit in edit(&["0", "1", "a", "A", "+", " ", ";", ":", "\r", "\n", "\r\n", "a:b\r\n", "0\r\n", "é"]),
         size in 1..400usize,
     ) {

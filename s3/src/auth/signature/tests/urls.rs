@@ -199,7 +199,8 @@ proptest! {
     #[test]
     fn a_url_of_version_2_is_accepted_if_it_ends_within_a_week(
         request in v2_request(),
-        (left, is_over) in (seconds(), prop::bool::weighted(0.2)),
+        left in seconds(),
+        is_over in prop::bool::weighted(0.2),
         flaw in option::weighted(0.3, edit(IN_FIELD)),
     ) {
         let expires = if is_over { NOW - left } else { NOW + left }.to_string();
@@ -212,7 +213,9 @@ proptest! {
     #[test]
     fn a_url_of_version_4_is_accepted_if_it_is_well_formed_and_in_time(
         request in v4_request(),
-        (lasts, age, is_early) in (seconds(), seconds(), prop::bool::weighted(0.2)),
+        lasts in seconds(),
+        age in seconds(),
+        is_early in prop::bool::weighted(0.2),
         flaw in option::of((select(V4_FIELDS), edit(IN_FIELD))),
     ) {
         let (mut request, now) = (request.lasting(lasts), if is_early { NOW - age } else { NOW + age });
