@@ -17,12 +17,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// How long the other masters in a new master's configuration have to answer.
-const ASK_LIMIT: Duration = Duration::from_millis(1000);
+const IDENTIFY_TIMEOUT: Duration = Duration::from_millis(1000);
 /// Pause between attempts to write a directory's UUID.
-const NUMBER_AGAIN: Duration = Duration::from_secs(5);
+const UUID_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Entries that a directory may contain and still count as empty: `lost+found`, leftovers of an interrupted
 /// `--init`, and credential files.
-const EMPTY_BUT_FOR: [&str; 12] = [
+const IGNORED_ENTRIES: [&str; 12] = [
     "lost+found",
     "identity.tmp",
     "uuid",
@@ -43,12 +43,12 @@ pub const ADMINISTRATOR: &str = "admin.toml";
 /// mounted would vote as if it had never acknowledged anything, and changes that only it still had would be
 /// lost.
 pub fn init(config: &Config) -> anyhow::Result<()> {
-    if config.dir.exists() && is_its_own(config)? {
+    if config.dir.exists() && belongs_to_master(config)? {
         return Ok(());
     }
     prepare(config)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(is_unknown(config))?;
+    runtime.block_on(ensure_id_is_unused(config))?;
     claim(config)
 }
 
@@ -57,7 +57,7 @@ pub fn prepare(config: &Config) -> anyhow::Result<()> {
     std::fs::create_dir_all(&config.dir).with_context(|| format!("make {}", config.dir.display()))?;
     for entry in std::fs::read_dir(&config.dir)? {
         let name = entry?.file_name();
-        if !EMPTY_BUT_FOR.iter().any(|left| name == *left) {
+        if !IGNORED_ENTRIES.iter().any(|left| name == *left) {
             bail!(
                 "{} is not empty: it has {}. A new master needs a directory of its own",
                 config.dir.display(),
@@ -69,11 +69,11 @@ pub fn prepare(config: &Config) -> anyhow::Result<()> {
 }
 
 /// Checks that no other master in the configuration knows this id with another directory.
-async fn is_unknown(config: &Config) -> anyhow::Result<()> {
+async fn ensure_id_is_unused(config: &Config) -> anyhow::Result<()> {
     let credentials = credential::load(config)?;
     let peers = Peers::new(config.id, config.cluster_id(), credentials, BTreeMap::new());
     let others = config.initial.iter().filter(|member| member.id != config.id);
-    let asked = others.map(|member| peers.identify(&member.addr, ASK_LIMIT));
+    let asked = others.map(|member| peers.identify(&member.addr, IDENTIFY_TIMEOUT));
     let answers = futures::future::join_all(asked).await;
     if answers.iter().any(|answer| answer.as_ref().is_err_and(needs_credential)) {
         bail!(
@@ -96,17 +96,17 @@ async fn is_unknown(config: &Config) -> anyhow::Result<()> {
 
 /// Makes a directory belong to this master.
 pub(crate) fn claim(config: &Config) -> anyhow::Result<()> {
-    make_number(&config.dir)?;
+    read_or_create_uuid(&config.dir)?;
     write(&config.dir, "identity", &identity(config))
 }
 
 /// Writes a file completely or not at all: an incomplete identity would look like that of another master.
 fn write(dir: &Path, name: &str, text: &str) -> anyhow::Result<()> {
-    let aside = dir.join(format!("{name}.tmp"));
-    let mut file = File::create(&aside).with_context(|| format!("write {}", aside.display()))?;
+    let temporary = dir.join(format!("{name}.tmp"));
+    let mut file = File::create(&temporary).with_context(|| format!("write {}", temporary.display()))?;
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
-    std::fs::rename(&aside, dir.join(name))?;
+    std::fs::rename(&temporary, dir.join(name))?;
     Ok(File::open(dir)?.sync_all()?)
 }
 
@@ -122,62 +122,62 @@ pub(crate) fn read_if_exists<'a, T>(
 }
 
 /// The UUID of a directory, if it has one.
-fn read_number(dir: &Path) -> anyhow::Result<Option<u128>> {
+fn read_uuid(dir: &Path) -> anyhow::Result<Option<u128>> {
     let path = dir.join("uuid");
     let Some(text) = read_if_exists(&path, std::fs::read_to_string)? else { return Ok(None) };
-    let number = u128::from_str_radix(text.trim(), 16);
-    number.map(Some).with_context(|| format!("{} is not 32 hexadecimal digits", path.display()))
+    let uuid = u128::from_str_radix(text.trim(), 16);
+    uuid.map(Some).with_context(|| format!("{} is not 32 hexadecimal digits", path.display()))
 }
 
 /// Reads the UUID of a directory, creating it if it is missing.
-fn make_number(dir: &Path) -> anyhow::Result<u128> {
-    if let Some(number) = read_number(dir)? {
-        return Ok(number);
+fn read_or_create_uuid(dir: &Path) -> anyhow::Result<u128> {
+    if let Some(uuid) = read_uuid(dir)? {
+        return Ok(uuid);
     }
-    let number: u128 = rand::random();
-    write(dir, "uuid", &format!("{number:032x}\n"))?;
-    Ok(number)
+    let uuid: u128 = rand::random();
+    write(dir, "uuid", &format!("{uuid:032x}\n"))?;
+    Ok(uuid)
 }
 
 /// The UUID of a master's directory; created on first use for directories of earlier builds. Other masters
 /// learn it only once it is on disk. If the disk is full, the master runs without a UUID until there is
 /// space.
-pub struct DirectoryNumber {
+pub struct DirectoryUuid {
     dir: PathBuf,
-    known: OnceLock<u128>,
+    uuid: OnceLock<u128>,
 }
 
-impl DirectoryNumber {
+impl DirectoryUuid {
     /// Reads or creates the UUID. Fails only if an existing UUID cannot be read.
-    pub(crate) fn open(dir: &Path) -> anyhow::Result<DirectoryNumber> {
-        let known = read_number(dir)?.map_or_else(OnceLock::new, OnceLock::from);
-        let number = DirectoryNumber { dir: dir.into(), known };
-        if let Err(error) = number.make() {
+    pub(crate) fn open(dir: &Path) -> anyhow::Result<DirectoryUuid> {
+        let uuid = read_uuid(dir)?.map_or_else(OnceLock::new, OnceLock::from);
+        let uuid = DirectoryUuid { dir: dir.into(), uuid };
+        if let Err(error) = uuid.make() {
             let dir = dir.display();
             tracing::warn!(error = format!("{error:#}"), %dir, "this directory has no identity yet: free some space on its disk");
         }
-        Ok(number)
+        Ok(uuid)
     }
 
     /// The UUID, once it is on disk.
     pub fn get(&self) -> Option<u128> {
-        self.known.get().copied()
+        self.uuid.get().copied()
     }
 
     fn make(&self) -> anyhow::Result<()> {
         if self.get().is_none() {
-            let _ = self.known.set(make_number(&self.dir)?);
+            let _ = self.uuid.set(read_or_create_uuid(&self.dir)?);
         }
         Ok(())
     }
 
     /// Retries until the UUID is on disk.
-    pub(crate) async fn keep_trying(self: Arc<DirectoryNumber>) {
+    pub(crate) async fn retry_until_saved(self: Arc<DirectoryUuid>) {
         while self.get().is_none() {
-            tokio::time::sleep(NUMBER_AGAIN).await;
-            let number = self.clone();
+            tokio::time::sleep(UUID_RETRY_DELAY).await;
+            let uuid = self.clone();
             // `open` has logged the reason.
-            let _ = tokio::task::spawn_blocking(move || number.make()).await;
+            let _ = tokio::task::spawn_blocking(move || uuid.make()).await;
         }
     }
 }
@@ -188,7 +188,7 @@ pub(crate) fn identity(config: &Config) -> String {
 
 /// Whether the directory belongs to this master; `false` if it has no owner. Ownership is permanent, so
 /// another master's directory is an error.
-pub(crate) fn is_its_own(config: &Config) -> anyhow::Result<bool> {
+pub(crate) fn belongs_to_master(config: &Config) -> anyhow::Result<bool> {
     match identity_in(&config.dir)? {
         Some(found) if found == identity(config) => Ok(true),
         Some(found) => bail!("{} belongs to another: {}", config.dir.display(), found.replace('\n', " ")),
@@ -211,12 +211,12 @@ mod tests {
         // Like a full disk, this prevents the number from being written.
         let in_the_way = dir.path().join("uuid.tmp");
         std::fs::create_dir(&in_the_way).expect("there is space");
-        let number = DirectoryNumber::open(dir.path()).expect("it is served");
-        assert_eq!(number.get(), None, "others must not hear of a number that may be lost");
+        let uuid = DirectoryUuid::open(dir.path()).expect("it is served");
+        assert_eq!(uuid.get(), None, "others must not hear of a number that may be lost");
         std::fs::remove_dir(&in_the_way).expect("it is empty");
-        number.make().expect("there is space again");
-        assert!(number.get().is_some());
-        assert_eq!(DirectoryNumber::open(dir.path()).expect("it is there").get(), number.get());
+        uuid.make().expect("there is space again");
+        assert!(uuid.get().is_some());
+        assert_eq!(DirectoryUuid::open(dir.path()).expect("it is there").get(), uuid.get());
     }
 
     #[test]
@@ -224,7 +224,7 @@ mod tests {
         let dir = tempfile::TempDir::new().expect("a temporary directory");
         let text = format!("listen = \"a:1\"\ndir = \"{}\"\n", dir.path().display());
         let config = Config::parse(&text).expect("it is valid");
-        for left in EMPTY_BUT_FOR {
+        for left in IGNORED_ENTRIES {
             std::fs::write(dir.path().join(left), "").expect("there is space");
             prepare(&config).expect(left);
         }

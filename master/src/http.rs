@@ -98,9 +98,9 @@ fn export(master: &Master, page: &mut Page) {
     if leads {
         let state = master.leader.state().clone();
         export_cluster(page, &state, &master.leader.live_stores(&state), master.leader.stamp_ns());
-        let waiting = master.leader.waiting_for_strips.lock().clone();
+        let waiting = master.leader.awaiting_conversion.lock().clone();
         export_erasure(page, &state, &waiting.unwrap_or_default());
-        page.add(&OLD_CERTIFICATES, &[], master.outdated_members(&state, master.rotates_to()).len());
+        page.add(&OLD_CERTIFICATES, &[], master.outdated_members(&state, master.rotation_target()).len());
         let (repairs, _) = &*master.leader.repairs.lock();
         let oldest_ms = repairs.iter().map(|item| item.ms).max().unwrap_or(0);
         page.add(&CLUSTER_REPAIR_AGE, &[], oldest_ms as f64 / 1e3);

@@ -10,10 +10,10 @@ pub(crate) mod observations;
 
 use crate::raft::deferred_followers::Followers;
 use crate::raft::network::{Acknowledged, SinceBoot};
-use crate::raft::state_machine::Shared;
+use crate::raft::state_machine::SharedState;
 use crate::raft::{Logged, Raft, RaftNode, TypeConfig};
 use batcher::Batcher;
-use cache_waits::{CacheMark, CacheWakes};
+use cache_waits::{CacheMark, CacheWakers};
 use common::limits::ELECTION_MS_MAX;
 use common::metrics::SharedHistogram;
 use common::wire::client_master::RepairItem;
@@ -65,7 +65,7 @@ const READ_LEASE_MS: u64 = ELECTION_MS_MAX / 2;
 const LIVE_MS: u64 = 2 * ELECTION_MS_MAX;
 /// A store counts as live if it has a lease and sent a heartbeat within this time, so it has missed three
 /// heartbeats at most.
-pub const HEARD_WITHIN: Duration = Duration::from_millis(900);
+pub const STORE_LIVE_WITHIN: Duration = Duration::from_millis(900);
 /// Maximum number of commands that wait for a batch. With more, `propose` waits for a place in the queue.
 const PROPOSALS_MAX: usize = 4096;
 /// If a proposal or a ReadIndex round takes longer, there is no majority.
@@ -75,11 +75,11 @@ const QUORUM_LIMIT: Duration = Duration::from_nanos(PROPOSAL_LIMIT.0);
 pub struct Leader {
     pub raft: Raft,
     /// The replicated state.
-    pub state: Shared,
+    pub state: SharedState,
     /// The chunks in need of repair, and their number, as of the last round of repair.
     pub repairs: Mutex<(Vec<RepairItem>, u64)>,
     /// The chunks that are not stored as their erasure policy says, once this leader has examined all.
-    pub waiting_for_strips: Mutex<Option<Vec<common::wire::erasure::WaitingChunks>>>,
+    pub awaiting_conversion: Mutex<Option<Vec<common::wire::erasure::WaitingChunks>>>,
     /// Observations for reports on the cluster's health.
     pub observations: Observations,
     /// When deleted files last occupied space that can become free.
@@ -91,13 +91,13 @@ pub struct Leader {
     /// The clients that wait for locks, and those that have to return lock delegations.
     pub locks: Arc<LockQueues>,
     /// Wakes tasks that wait on the invalidation of mounts' caches.
-    pub cache_wakes: CacheWakes,
+    pub cache_wakers: CacheWakers,
     /// The leader's volatile state. Lock `state` first if both are needed.
     leadership: Mutex<Leadership>,
     /// The origin of `now`.
-    born: Instant,
-    waiting: Mutex<Vec<oneshot::Sender<Result<(), NotServing>>>>,
-    wake: Notify,
+    clock_origin: Instant,
+    waiting_reads: Mutex<Vec<oneshot::Sender<Result<(), NotServing>>>>,
+    read_requested: Notify,
     /// The commands that wait for a batch, each with its size in bytes.
     proposals: mpsc::Sender<(Proposal, usize)>,
     acknowledged: Arc<Acknowledged>,
@@ -128,7 +128,7 @@ impl Leader {
     /// Starts the tasks that run ReadIndex rounds and write commands to the log.
     pub fn start(
         raft: Raft,
-        state: Shared,
+        state: SharedState,
         acknowledged: Arc<Acknowledged>,
         followers: Arc<Followers>,
         time_scale: u64,
@@ -138,17 +138,17 @@ impl Leader {
             raft,
             state,
             repairs: Mutex::default(),
-            waiting_for_strips: Mutex::default(),
+            awaiting_conversion: Mutex::default(),
             observations: Observations::default(),
             reclaimable_space_seen: Mutex::default(),
             useless_trash_ns: AtomicU64::default(),
             space_requested: Mutex::default(),
             locks: Arc::default(),
-            cache_wakes: CacheWakes::default(),
+            cache_wakers: CacheWakers::default(),
             leadership: Mutex::default(),
-            born: Instant::now(),
-            waiting: Mutex::default(),
-            wake: Notify::new(),
+            clock_origin: Instant::now(),
+            waiting_reads: Mutex::default(),
+            read_requested: Notify::new(),
             proposals,
             acknowledged,
             followers,
@@ -157,7 +157,7 @@ impl Leader {
             live_within: Duration::from_millis(LIVE_MS * time_scale),
             offered: watch::Sender::default(),
         });
-        tokio::spawn(leader.clone().rounds());
+        tokio::spawn(leader.clone().run_read_index_rounds());
         tokio::spawn(leader.clone().run_batches(Batcher::new(queue)?));
         Ok(leader)
     }
@@ -180,7 +180,7 @@ impl Leader {
         let metrics = metrics.borrow_watched();
         let term = metrics.current_term;
         let groups = metrics.membership_config.membership().get_joint_config();
-        let age = || self.acknowledged.by_quorum(metrics.id, term, SinceBoot::now(), groups);
+        let age = || self.acknowledged.quorum_age(metrics.id, term, SinceBoot::now(), groups);
         metrics.state == ServerState::Leader
             && metrics.last_applied.is_some_and(|id| id.leader_id.term == term)
             && self.offered.borrow().0 != term
@@ -195,7 +195,7 @@ impl Leader {
         let metrics = metrics.borrow_watched();
         let groups = metrics.membership_config.membership().get_joint_config();
         let now = self.now();
-        let age = self.acknowledged.by_quorum(metrics.id, term, SinceBoot::now(), groups)?;
+        let age = self.acknowledged.quorum_age(metrics.id, term, SinceBoot::now(), groups)?;
         Some(Time(now.0.saturating_sub(age.as_nanos() as u64)))
     }
 
@@ -206,17 +206,17 @@ impl Leader {
         let metrics = metrics.borrow_watched();
         let groups = metrics.membership_config.membership().get_joint_config();
         let (id, term) = (metrics.id, metrics.current_term);
-        let age = || self.acknowledged.by_quorum(id, term, SinceBoot::now(), groups);
+        let age = || self.acknowledged.quorum_age(id, term, SinceBoot::now(), groups);
         self.leading_term() == Some(term) && age().is_some_and(|age| age < self.live_within)
     }
 
     /// The group of masters, if this one is the leader.
     pub fn members(&self) -> Option<Members> {
-        self.members_heard(self.live_within)
+        self.members_within(self.live_within)
     }
 
     /// Like `members`, but a master counts as live only if it has acknowledged something within this time.
-    pub fn members_heard(&self, within: Duration) -> Option<Members> {
+    pub fn members_within(&self, within: Duration) -> Option<Members> {
         self.leading_term()?;
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -230,7 +230,7 @@ impl Leader {
             let member = Member {
                 addr: node.addr.clone(),
                 votes: voters.contains(id),
-                live: is_leader || self.acknowledged.by(*id, term, now, within),
+                live: is_leader || self.acknowledged.is_recent(*id, term, now, within),
                 behind: if is_leader { 0 } else { last.saturating_sub(matched(id).unwrap_or(0)) },
             };
             (*id, member)
@@ -308,11 +308,11 @@ impl Leader {
     }
 
     /// Runs one ReadIndex round after another. Each serves all requests that arrived before it began.
-    async fn rounds(self: Arc<Self>) {
+    async fn run_read_index_rounds(self: Arc<Self>) {
         loop {
-            let waiting = std::mem::take(&mut *self.waiting.lock());
-            if waiting.is_empty() {
-                self.wake.notified().await;
+            let waiting_reads = std::mem::take(&mut *self.waiting_reads.lock());
+            if waiting_reads.is_empty() {
+                self.read_requested.notified().await;
                 continue;
             }
             let round = async {
@@ -326,7 +326,7 @@ impl Leader {
                 }
             };
             let outcome = self.while_leading(round).await;
-            for waiter in waiting {
+            for waiter in waiting_reads {
                 // The request may have been abandoned.
                 let _ = waiter.send(outcome.clone());
             }
@@ -339,10 +339,10 @@ impl Leader {
         if self.holds_lease() {
             return Ok(());
         }
-        let (tell, told) = oneshot::channel();
-        self.waiting.lock().push(tell);
-        self.wake.notify_one();
-        told.await.unwrap_or(Err(UNAVAILABLE))
+        let (sender, receiver) = oneshot::channel();
+        self.waiting_reads.lock().push(sender);
+        self.read_requested.notify_one();
+        receiver.await.unwrap_or(Err(UNAVAILABLE))
     }
 
     /// Writes a command to the log, and returns the answer when it is applied. With a term, the command is
@@ -407,7 +407,7 @@ impl Leader {
         {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
-            self.followers.voters(metrics.id, metrics.membership_config.membership().get_joint_config());
+            self.followers.set_voters(metrics.id, metrics.membership_config.membership().get_joint_config());
         }
         let written = async {
             let written = self.raft.client_write_many(entries).await;
@@ -450,7 +450,7 @@ impl Leader {
     }
 
     fn time_of(&self, at: Instant) -> Time {
-        Time(at.saturating_duration_since(self.born).as_nanos() as u64)
+        Time(at.saturating_duration_since(self.clock_origin).as_nanos() as u64)
     }
 
     /// Resets the leader's volatile state if a new term has begun. Returns the term, if this master leads.
@@ -495,8 +495,8 @@ impl Leader {
     /// The stores that have a lease and a recent heartbeat.
     pub fn live_stores(&self, state: &Metadata) -> BTreeSet<StoreId> {
         let leased = state.all_stores().filter_map(|(id, store)| Some((id, store.session()?)));
-        let heard = leased.filter(|(id, session)| self.silent_for(*id, *session) <= HEARD_WITHIN);
-        heard.map(|(id, _)| id).collect()
+        let live = leased.filter(|(id, session)| self.silent_for(*id, *session) <= STORE_LIVE_WITHIN);
+        live.map(|(id, _)| id).collect()
     }
 
     /// Records when a store's heartbeat was received.
@@ -546,7 +546,7 @@ impl Leader {
     /// The clients with lock delegations that lose them, and the next step for each.
     pub fn holders_to_end(&self) -> Vec<(ClientId, HolderEnd)> {
         self.decide(|leadership, state, now| {
-            self.locks.keep(|holder| state.locks().is_holder(holder));
+            self.locks.retain_recalls(|holder| state.locks().is_holder(holder));
             leadership.holders_to_end(now, state)
         })
     }

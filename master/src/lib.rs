@@ -37,11 +37,11 @@ use std::time::{Duration, Instant};
 
 /// A killed master releases its directory, and then its port, only after its memory is freed. With millions
 /// of files that takes about a second. Its successor waits up to this long.
-const LOCK_LIMIT: Duration = Duration::from_secs(5);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause between the attempts of the successor.
-const LOCK_AGAIN: Duration = Duration::from_millis(50);
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// How long the other masters in a new master's configuration have to say whether the cluster exists already.
-const FOUNDED_LIMIT: Duration = Duration::from_millis(500);
+const IDENTIFY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Runs a master until it is told to stop (SIGTERM, SIGINT) or fails.
 pub fn run(config: Config) -> anyhow::Result<()> {
@@ -57,7 +57,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
             "other users of this machine can read this master's files"
         );
     }
-    if !directory::is_its_own(&config)? {
+    if !directory::belongs_to_master(&config)? {
         bail!(
             "{} holds no master. If it should, mount its disk. The directory of a new master is made with --init; one whose disk is lost \
              comes back under another id, because others count on what it had (docs/deploy.md)",
@@ -77,26 +77,27 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     let lock = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&lock_path)?;
     let began = Instant::now();
     while lock.try_lock().is_err() {
-        if began.elapsed() > LOCK_LIMIT {
+        if began.elapsed() > LOCK_TIMEOUT {
             bail!("another master serves {}; stop it first", config.dir.display());
         }
-        tokio::time::sleep(LOCK_AGAIN).await;
+        tokio::time::sleep(LOCK_RETRY_DELAY).await;
     }
     let listener = loop {
         match tokio::net::TcpListener::bind(&config.listen).await {
-            Err(error) if error.kind() == ErrorKind::AddrInUse && began.elapsed() < LOCK_LIMIT => {
-                tokio::time::sleep(LOCK_AGAIN).await
+            Err(error) if error.kind() == ErrorKind::AddrInUse && began.elapsed() < LOCK_TIMEOUT => {
+                tokio::time::sleep(LOCK_RETRY_DELAY).await
             }
             bound => break bound,
         }
     };
-    let listener = listener.map_err(|error| no_listener(&config.listen, &error))?;
-    let directory = Arc::new(directory::DirectoryNumber::open(&config.dir)?);
-    let room = DiskSpace::open(&config.dir.join("snapshot")).context("take room for an image")?;
+    let listener = listener.map_err(|error| listen_error(&config.listen, &error))?;
+    let directory = Arc::new(directory::DirectoryUuid::open(&config.dir)?);
+    let disk_space = DiskSpace::open(&config.dir.join("snapshot")).context("take room for an image")?;
     // Load the snapshot and the log in parallel: each takes seconds with millions of files.
-    let opening = room.clone();
+    let opening = disk_space.clone();
     let state_machine = std::thread::spawn(move || StateMachine::open(opening));
-    let log = LogStore::open(&config.dir.join("log"), config.id, room.clone()).context("open the Raft log");
+    let log =
+        LogStore::open(&config.dir.join("log"), config.id, disk_space.clone()).context("open the Raft log");
     let state_machine = state_machine.join().expect("it does not panic").context("open the last image")?;
     let log = log?;
     log.ensure_continues(state_machine.applied())?;
@@ -126,7 +127,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         peers,
         changes: Default::default(),
         contacts: Contacts::new(started, is_new, config.time_scale),
-        disk_space: room.clone(),
+        disk_space: disk_space.clone(),
         images,
         rules: config.rules.map_or(RULES, |rules| rules.min(RULES)),
         time_scale: config.time_scale,
@@ -141,9 +142,9 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         last_health: Default::default(),
         event_log: Default::default(),
     });
-    let closing = Arc::new(certificates::enable::Closing::new(config.dir.clone()));
+    let rollout = Arc::new(certificates::enable::Rollout::new(config.dir.clone()));
     let delegations = Arc::new(DelegationRecaller::new(leader.clone()));
-    let rpc = Arc::new(rpc::Rpc::new(master.clone(), closing.clone(), last_entry, delegations.clone()));
+    let rpc = Arc::new(rpc::Rpc::new(master.clone(), rollout.clone(), last_entry, delegations.clone()));
     // This is the only `set`, so it cannot fail.
     let _ = monitored.set(master.clone());
     let handler = Arc::new(rpc::RequestHandler(rpc));
@@ -152,14 +153,14 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     if let Some(entry) = founding.filter(|_| !master.credentials.accept_plain()) {
         tokio::spawn(certificates::founding::run(master.clone(), entry));
     }
-    tokio::spawn(directory.keep_trying());
+    tokio::spawn(directory.retry_until_saved());
     tokio::spawn(tasks::handover::watch(leader.clone(), watchdog, config.time_scale));
-    tokio::spawn(raft::compaction::run(raft.clone(), segments.clone(), room.clone()));
-    tokio::spawn(tasks::handover::watch_room(leader.clone(), room, segments));
+    tokio::spawn(raft::compaction::run(raft.clone(), segments.clone(), disk_space.clone()));
+    tokio::spawn(tasks::handover::watch_disk_space(leader.clone(), disk_space, segments));
     tokio::spawn(tasks::version_upgrade::raise(master.clone()));
     tokio::spawn(tasks::membership::watch(master.clone()));
     tokio::spawn(certificates::rotation::follow(master.clone()));
-    tokio::spawn(certificates::enable::run(master.clone(), closing));
+    tokio::spawn(certificates::enable::run(master.clone(), rollout));
     if config.initial.is_empty() && master.credentials.get().is_some() {
         tokio::spawn(tasks::join_group::join_group(master.clone()));
     }
@@ -176,7 +177,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
         raft.initialize(members).await.context("found the cluster")?;
     }
     tracing::info!(id = config.id, listen = %config.listen, "master started");
-    stopped(&raft).await?;
+    wait_for_shutdown(&raft).await?;
     tasks::handover::leave(&leader).await;
     raft.shutdown().await.context("stop Raft")?;
     drop(lock);
@@ -186,7 +187,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
 /// Whether other masters in a new master's configuration belong to a group already. If so, this master waits to be added.
 async fn is_founded(config: &Config, peers: &Peers) -> bool {
     let others = config.initial.iter().filter(|member| member.id != config.id);
-    let asked = others.map(|member| peers.identify(&member.addr, FOUNDED_LIMIT));
+    let asked = others.map(|member| peers.identify(&member.addr, IDENTIFY_TIMEOUT));
     let answers = futures::future::join_all(asked).await;
     let founded = answers.iter().flatten().find(|(_, found)| !found.members.is_empty());
     if let Some((_, other)) = founded {
@@ -203,7 +204,7 @@ async fn is_founded(config: &Config, peers: &Peers) -> bool {
 }
 
 /// Explains why the master cannot listen on this address.
-fn no_listener(listen: &str, error: &io::Error) -> anyhow::Error {
+fn listen_error(listen: &str, error: &io::Error) -> anyhow::Error {
     let why = match error.kind() {
         ErrorKind::AddrNotAvailable => {
             "this machine has no such address; `ip address` shows those that it has"
@@ -215,7 +216,7 @@ fn no_listener(listen: &str, error: &io::Error) -> anyhow::Error {
     anyhow::anyhow!("listen on {listen}: {why} ({error})")
 }
 
-async fn stopped(raft: &raft::Raft) -> anyhow::Result<()> {
+async fn wait_for_shutdown(raft: &raft::Raft) -> anyhow::Result<()> {
     use openraft::async_runtime::watch::WatchReceiver;
     let mut term = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
     let broken = async {

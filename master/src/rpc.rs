@@ -18,14 +18,14 @@ mod s3_keys;
 mod slow;
 mod stops;
 
-use crate::certificates::enable::Closing;
-use crate::certificates::rotation::Acceptance;
+use crate::certificates::enable::Rollout;
+use crate::certificates::rotation::CertificateAcceptance;
 use crate::leader::Leader;
 use crate::leader::delegation_waits::DelegationRecaller;
 use crate::raft::network::{self, Inbound};
 use crate::raft::state_machine::LastEntry;
 use crate::server::Master;
-use crate::server::callers::Listed;
+use crate::server::callers::ConnectionGuard;
 use backup::Backups;
 use client_ids::ClientIds;
 use common::wire::Caller;
@@ -34,7 +34,7 @@ use common::wire::client_master::{MasterReply, MasterRequest};
 use common::wire::frame::Kind;
 use common::{Code, PeerIdentity};
 use common_net::{Frame, Handler, Peer, Reply, ReplyFuture};
-use slow::{SlowRequests, Steps};
+use slow::{RequestTimes, SlowRequests};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 use std::time::Instant;
@@ -47,9 +47,9 @@ pub struct Rpc {
     /// Requests of clients that took long.
     slow: SlowRequests,
     /// Whether the masters accept new certificates.
-    acceptance: Acceptance,
+    acceptance: CertificateAcceptance,
     /// State for enabling certificates in a running cluster.
-    closing: Arc<Closing>,
+    rollout: Arc<Rollout>,
     /// The ids under which clients change metadata.
     client_ids: ClientIds,
     /// Backups that are being sent to clients.
@@ -69,7 +69,7 @@ pub struct Rpc {
 impl Rpc {
     pub fn new(
         master: Arc<Master>,
-        closing: Arc<Closing>,
+        rollout: Arc<Rollout>,
         last_entry: LastEntry,
         delegations: Arc<DelegationRecaller>,
     ) -> Rpc {
@@ -81,7 +81,7 @@ impl Rpc {
             leader,
             slow,
             acceptance,
-            closing,
+            rollout,
             client_ids,
             backups,
             last_entry,
@@ -99,7 +99,7 @@ pub struct RequestHandler(pub Arc<Rpc>);
 /// What is stored for each connection.
 pub struct Connection {
     inbound: Inbound,
-    listed: Listed,
+    listed: ConnectionGuard,
 }
 
 impl Handler for RequestHandler {
@@ -126,14 +126,14 @@ impl Handler for RequestHandler {
             Kind::Raft if !rpc.may_replicate(&caller, connected.peer.authority) => refused(Code::NoRight),
             Kind::Raft => {
                 rpc.master.contacts.on_call(network::is_append(&frame));
-                network::handle(&rpc.leader.raft, rpc.master.contacts.votes(), &mut state.inbound, frame)
+                network::handle(&rpc.leader.raft, rpc.master.contacts.may_vote(), &mut state.inbound, frame)
                     .unwrap_or_else(refused)
             }
             Kind::MasterRequest => match common::wire::decode::<MasterRequest>(&frame.body) {
                 Ok(request) => Box::pin(async move {
                     rpc.master.counters.on_client(&request);
-                    let mut steps = Steps::new(received);
-                    let reply = rpc.client_of(&connected, request, &mut steps).await;
+                    let mut steps = RequestTimes::new(received);
+                    let reply = rpc.on_client_request(&connected, request, &mut steps).await;
                     rpc.slow.answered(steps, &frame.body, &rpc.leader.state);
                     if let MasterReply::Refused { code, .. } = &reply {
                         rpc.master.counters.on_refusal(*code);
@@ -146,7 +146,7 @@ impl Handler for RequestHandler {
             Kind::StoreRequest => match common::wire::decode::<StoreRequest>(&frame.body) {
                 Ok(request) => Box::pin(async move {
                     rpc.master.counters.on_chunkserver(&request);
-                    let reply = rpc.store_of(caller, request, received).await;
+                    let reply = rpc.on_store_request(caller, request, received).await;
                     if let StoreReply::Refused { refusal, .. } = &reply {
                         rpc.master.counters.on_refusal(refusal.code);
                     }

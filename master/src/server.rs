@@ -8,8 +8,8 @@ pub(crate) mod last_use;
 pub(crate) mod load_history;
 pub(crate) mod metrics;
 
-use crate::directory::DirectoryNumber;
-use crate::leader::{HEARD_WITHIN, Leader, NotServing};
+use crate::directory::DirectoryUuid;
+use crate::leader::{Leader, NotServing, STORE_LIVE_WITHIN};
 use crate::raft::disk_space::DiskSpace;
 use crate::raft::image::Images;
 use crate::raft::log::LogStore;
@@ -24,7 +24,7 @@ use common::{ClusterId, Code, PublicKey, StoreId};
 use common_net::{Credentials, Introduction};
 use contacts::Contacts;
 use last_use::LastUses;
-use load_history::Histories;
+use load_history::LoadHistories;
 use master_core::Metadata;
 use metrics::Counters;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -36,7 +36,7 @@ use std::time::{Duration, Instant};
 
 /// Bytes of an almost full Raft log that are reserved for the cluster itself. Neither clients nor events may
 /// use them.
-pub const LOG_KEPT_BYTES: u64 = 2 * 1024 * 1024;
+pub const LOG_RESERVED_BYTES: u64 = 2 * 1024 * 1024;
 
 /// A running master.
 pub struct Master {
@@ -46,7 +46,7 @@ pub struct Master {
     /// The data directory.
     pub dir: PathBuf,
     /// The UUID of the data directory.
-    pub directory: Arc<DirectoryNumber>,
+    pub directory: Arc<DirectoryUuid>,
     /// The configured listen address.
     pub listen: String,
     pub peers: Arc<Peers>,
@@ -72,7 +72,7 @@ pub struct Master {
     pub last_uses: LastUses,
     pub log: LogStore,
     /// The load of the stores within the last hour.
-    pub histories: Histories,
+    pub histories: LoadHistories,
     /// Requests and refusals since the start.
     pub counters: Counters,
     /// The last report on the cluster's health, if this master leads.
@@ -134,7 +134,7 @@ impl Master {
     }
 
     /// The latest authority, while a rotation is in progress.
-    pub fn rotates_to(&self) -> Option<PublicKey> {
+    pub fn rotation_target(&self) -> Option<PublicKey> {
         let state = self.leader.state();
         let access = state.access();
         access.authority().filter(|_| access.is_rotating()).map(|latest| latest.public)
@@ -161,7 +161,7 @@ impl Master {
         while let Some(rest) = wait {
             tokio::time::sleep(rest).await;
             self.leader.ensure_linearizable().await?;
-            wait = HEARD_WITHIN.checked_sub(self.leader.led_for()).filter(|rest| !rest.is_zero());
+            wait = STORE_LIVE_WITHIN.checked_sub(self.leader.led_for()).filter(|rest| !rest.is_zero());
         }
         let state = self.leader.state().clone();
         let live = self.leader.live_stores(&state);

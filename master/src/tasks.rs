@@ -64,7 +64,7 @@ pub async fn run(master: Arc<Master>) {
             let now_ns = leader.stamp_ns();
             leader.decide(|leadership, _, _| leadership.expiry.on_served(now_ns));
         }
-        end_lapsed(leader, term, &mut lapsed).await;
+        end_expired_leases(leader, term, &mut lapsed).await;
         let news = leader.decide(|leadership, state, now| leadership.strip_news(now, state));
         repairs.on_news(&news);
         repair::run_round(&mut repairs, leader, term).await;
@@ -73,7 +73,7 @@ pub async fn run(master: Arc<Master>) {
         let every = if crowded { USAGE_EVERY_CROWDED } else { USAGE_EVERY };
         if used.elapsed() > every || has_filled_up(leader, &reported) {
             used = Instant::now();
-            put_usage(leader, std::mem::take(&mut reported)).await;
+            propose_usage(leader, std::mem::take(&mut reported)).await;
             crowded = leader.state().stores().excess_bytes() > 0;
         }
         let is_due = expired.elapsed() > EXPIRE_EVERY;
@@ -85,7 +85,7 @@ pub async fn run(master: Arc<Master>) {
             expired = Instant::now();
             leader.observations.update(leader);
             expire(leader).await;
-            end_certificates(&master, term).await;
+            remove_expired_clients(&master, term).await;
             add_secrets(leader, term).await;
             leader.end_suspicions().await;
         }
@@ -93,7 +93,7 @@ pub async fn run(master: Arc<Master>) {
 }
 
 /// Ends expired leases. `logged` prevents repeated warnings while there is no quorum to end them.
-async fn end_lapsed(leader: &Leader, term: u64, logged: &mut BTreeSet<(StoreId, SessionId)>) {
+async fn end_expired_leases(leader: &Leader, term: u64, logged: &mut BTreeSet<(StoreId, SessionId)>) {
     let lapsed = leader.decide(|leadership, state, now| leadership.leases.expired(now, state));
     logged.retain(|session| lapsed.contains(session));
     for (store, session) in lapsed {
@@ -106,7 +106,7 @@ async fn end_lapsed(leader: &Leader, term: u64, logged: &mut BTreeSet<(StoreId, 
 }
 
 /// Removes clients whose certificates have expired, which also takes them off the stores' access lists.
-async fn end_certificates(master: &Arc<Master>, term: u64) {
+async fn remove_expired_clients(master: &Arc<Master>, term: u64) {
     let leader = &master.leader;
     let now = leader.stamp_ns();
     let expired = leader.state().access().expired(now, EXPIRED_CLIENTS_MAX);
@@ -116,7 +116,7 @@ async fn end_certificates(master: &Arc<Master>, term: u64) {
         // Without a majority nothing is decided, and the next round tries again.
         if leader.propose(command, Some(term)).await.is_ok() {
             let text = format!("the time of the client {name} is over");
-            master.record_soon(Note::new(EventKind::Access, "MEMBER_REMOVED", &name, &text));
+            master.record_in_background(Note::new(EventKind::Access, "MEMBER_REMOVED", &name, &text));
         }
     }
 }
@@ -160,7 +160,7 @@ fn recorded_space(state: &Metadata, id: StoreId) -> Option<StoreSpace> {
     state.store(id).map(|store| StoreSpace { capacity: store.register.capacity, used: store.register.used })
 }
 
-async fn put_usage(leader: &Leader, mut reported: DiskUsage) {
+async fn propose_usage(leader: &Leader, mut reported: DiskUsage) {
     {
         let state = leader.state();
         reported.retain(|id, space| recorded_space(&state, *id).is_some_and(|known| known != *space));

@@ -11,10 +11,10 @@ use crate::http::error::{Kind, Result};
 use crate::http::request::Head;
 use blocks::{BLOCK_BYTES, Block};
 use bytes::Bytes;
-use checksum::{Algorithm, Expected, Hasher};
+use checksum::{Algorithm, Declared, Hasher};
 use chunked::Decoder;
 use futures::stream::{self, BoxStream, StreamExt};
-use hashing::{Digests, Hashing, Lane};
+use hashing::{DigestWorker, Digests, Hashing};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
 
@@ -83,9 +83,9 @@ pub struct BodyReader<'a> {
     data: Bytes,
     /// Bytes that have not been returned.
     left: u64,
-    expected: Expected,
+    expected: Declared,
     hashing: Hashing,
-    signed_digest: Option<([u8; 32], Lane)>,
+    signed_digest: Option<([u8; 32], DigestWorker)>,
 }
 
 impl<'a> BodyReader<'a> {
@@ -95,19 +95,19 @@ impl<'a> BodyReader<'a> {
         raw: &'a mut RawBody,
         payload: &Payload,
         length: u64,
-        expected: Expected,
+        expected: Declared,
         wanted: Option<Algorithm>,
     ) -> BodyReader<'a> {
         let (decoder, signed_digest) = match payload.clone() {
             Payload::Unsigned => (None, None),
             Payload::Digest(digest) => {
-                (None, Some((digest, Lane::new(Hasher::new(Algorithm::Sha256), length))))
+                (None, Some((digest, DigestWorker::new(Hasher::new(Algorithm::Sha256), length))))
             }
             Payload::Chunks { signer, has_trailer } => {
                 (Some(Decoder::new(length, signer, has_trailer)), None)
             }
         };
-        let crc = Algorithm::to_keep(wanted.or(expected.algorithm));
+        let crc = Algorithm::stored_crc(wanted.or(expected.algorithm));
         let hashing = Hashing::new(crc, expected.algorithm.or(wanted), length);
         let (input, data) = (Bytes::new(), Bytes::new());
         BodyReader { raw, decoder, input, data, left: length, expected, hashing, signed_digest }
@@ -130,8 +130,8 @@ impl<'a> BodyReader<'a> {
         };
         // HTTP and the decoder both refuse more data than was announced.
         self.left -= data.len() as u64;
-        if let Some((_, lane)) = &mut self.signed_digest {
-            lane.update(&data).await;
+        if let Some((_, worker)) = &mut self.signed_digest {
+            worker.update(&data).await;
         }
         self.hashing.update(&data).await;
         Ok(Some(data))
@@ -165,8 +165,8 @@ impl<'a> BodyReader<'a> {
             return Err(Kind::IncompleteBody.because("the body is not as long as the request says"));
         }
         let trailer = self.decoder.map(Decoder::finish).transpose()?.flatten();
-        if let Some((signed, lane)) = self.signed_digest
-            && lane.finish().await != signed
+        if let Some((signed, worker)) = self.signed_digest
+            && worker.finish().await != signed
         {
             return Err(
                 Kind::XAmzContentSHA256Mismatch.because("the body does not match x-amz-content-sha256")

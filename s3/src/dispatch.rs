@@ -1,20 +1,20 @@
 //! Takes a request through the checks that all have in common, to its operation.
 
 use crate::Shared;
-use crate::auth::signature::{Claim, Payload, too_weak};
+use crate::auth::signature::{Payload, Signature, needs_v4};
 use crate::body::RawBody;
 use crate::http::answer::{Answer, AnswerBody, Content};
 use crate::http::connections::Activity;
 use crate::http::error::{Error, Kind, Result};
-use crate::http::limits::{Caller, Memory};
-use crate::http::record::Record;
+use crate::http::limits::{Caller, MemoryBudget};
+use crate::http::record::RequestRecord;
 use crate::http::request::{Head, Target, check_version};
 use crate::http::time;
 use crate::ops::route::Op;
-use crate::ops::route::features::{self, Given};
+use crate::ops::route::features::{self, ObjectProperties};
 use crate::ops::{self, Call};
 use crate::web::form::policy::Policy;
-use crate::web::form::{self, Form, FormClaim};
+use crate::web::form::{self, Form, FormSignature};
 use crate::web::public;
 use client::objects::S3Key;
 use hyper::body::Incoming;
@@ -35,7 +35,7 @@ pub struct Connection {
 
 /// An error ends the connection without an answer.
 pub async fn answer(connection: Arc<Connection>, request: Request<Incoming>) -> Result<Response<AnswerBody>> {
-    let mut record = Record::new(&connection.shared.counts, connection.peer);
+    let mut record = RequestRecord::new(&connection.shared.counts, connection.peer);
     let (parts, body) = request.into_parts();
     let (is_head, expects) = (parts.method == Method::HEAD, parts.headers.contains_key("expect"));
     let (origin, mut body) = (parts.headers.get("origin").cloned(), RawBody::new(body));
@@ -63,13 +63,13 @@ pub async fn answer(connection: Arc<Connection>, request: Request<Incoming>) -> 
     if !body.has_ended() || (expects && body.received == 0) {
         answer = answer.with("connection", "close");
     }
-    Ok(connection.shared.cors.mark(answer, origin.as_ref()).into_response(record))
+    Ok(connection.shared.cors.add_headers(answer, origin.as_ref()).into_response(record))
 }
 
 /// A request on its way to its operation.
 struct Exchange<'a> {
     connection: &'a Connection,
-    record: &'a mut Record,
+    record: &'a mut RequestRecord,
 }
 
 impl Exchange<'_> {
@@ -82,10 +82,10 @@ impl Exchange<'_> {
             self.record.op = "Preflight";
             return shared.cors.preflight(&head);
         }
-        match Claim::is_in(&head) {
+        match Signature::is_present(&head) {
             false if form::is_form(&head, &target) => Box::pin(self.with_form(head, target, body)).await,
             false if !shared.public.is_off() => {
-                self.unsigned(head, target, body).await.map_err(public::screened)
+                self.unsigned(head, target, body).await.map_err(public::redact_error)
             }
             _ => self.signed(head, target, body).await,
         }
@@ -94,15 +94,15 @@ impl Exchange<'_> {
     /// No byte of the body is read before the signature has been checked.
     async fn signed(mut self, mut head: Head, target: Target, body: &mut RawBody) -> Result<Answer> {
         let shared = &self.connection.shared;
-        let claim = Claim::take(&mut head, time::now().as_secs())?;
+        let claim = Signature::take(&mut head, time::now().as_secs())?;
         let s3_key = shared.keys.get(claim.key_id()).await?;
         let payload = claim.verify(&head, &target, &s3_key.secret.0)?;
         self.record.s3_key = Some(s3_key.clone());
-        head.adopt_params()?;
+        head.params_to_headers()?;
         let op = Op::of(&head, &target)?;
         self.record.op = op.name();
-        if matches!(claim, Claim::V2(_)) && !op.moves_one_object() {
-            return Err(too_weak(op.name()));
+        if matches!(claim, Signature::V2(_)) && !op.moves_one_object() {
+            return Err(needs_v4(op.name()));
         }
         if !head.is_read() {
             check_writer(&s3_key)?;
@@ -112,12 +112,12 @@ impl Exchange<'_> {
         let memory = self.admit(if has_secret {
             Caller::Signer(s3_key.client)
         } else {
-            Caller::Guest(s3_key.client)
+            Caller::Presigned(s3_key.client)
         })?;
-        check_wishes(shared, &head, &target).await?;
+        check_features(shared, &head, &target).await?;
         let answer =
             ops::run(op, Call::new(shared.clone(), head, target, s3_key, payload, memory), body).await?;
-        Ok(if op.tells_encryption() { with_encryption(shared, answer) } else { answer })
+        Ok(if op.reports_encryption() { with_encryption(shared, answer) } else { answer })
     }
 
     async fn unsigned(mut self, head: Head, target: Target, body: &mut RawBody) -> Result<Answer> {
@@ -125,7 +125,7 @@ impl Exchange<'_> {
         let op = public_operation(&head, &target)?;
         self.record.op = op.name();
         check_target(op, &head, &target)?;
-        let memory = self.admit(Caller::Stranger(self.connection.peer.ip()))?;
+        let memory = self.admit(Caller::Anonymous(self.connection.peer.ip()))?;
         let s3_key = public::reader(shared, &target).await?;
         let call = Call::new(shared.clone(), head, target, s3_key, Payload::Unsigned, memory);
         Ok(with_encryption(shared, ops::run(op, call, body).await?))
@@ -137,7 +137,7 @@ impl Exchange<'_> {
         let body = body.stream();
         let verify = async {
             let (fields, form) = Form::begin(&request, body).await?;
-            let claim = FormClaim::of(&fields)?;
+            let claim = FormSignature::of(&fields)?;
             let s3_key = shared.keys.get(&claim.key_id).await?;
             claim.verify(&s3_key.secret.0)?;
             Ok((fields, form, s3_key))
@@ -151,14 +151,14 @@ impl Exchange<'_> {
         policy.check(&fields, &target.bucket, time::now().as_secs())?;
         check_writer(&s3_key)?;
         target.check()?;
-        let (head, memory) = (fields.head(&request)?, self.admit(Caller::Guest(s3_key.client))?);
-        check_wishes(shared, &head, &target).await?;
+        let (head, memory) = (fields.head(&request)?, self.admit(Caller::Presigned(s3_key.client))?);
+        check_features(shared, &head, &target).await?;
         let call = Call::new(shared.clone(), head, target, s3_key, Payload::Unsigned, memory);
         Ok(with_encryption(shared, ops::post::object(call, fields, form, policy.lengths, sent).await?))
     }
 
     /// Applies admission control. `caller` may name an S3 key only after the signature is verified.
-    fn admit(&mut self, caller: Caller) -> Result<Memory> {
+    fn admit(&mut self, caller: Caller) -> Result<MemoryBudget> {
         let (permit, memory) = self.connection.shared.limits.admit(caller)?;
         self.record.permit = Some((permit, self.connection.activity.busy()));
         Ok(memory)
@@ -194,10 +194,10 @@ fn check_target(op: Op, head: &Head, target: &Target) -> Result<()> {
 }
 
 /// Refuses headers that ask for a feature which the target would not get.
-async fn check_wishes(shared: &Shared, head: &Head, target: &Target) -> Result<()> {
+async fn check_features(shared: &Shared, head: &Head, target: &Target) -> Result<()> {
     let wants_public = head.header("x-amz-acl").is_some_and(|acl| acl.eq_ignore_ascii_case("public-read"));
     let is_public = wants_public && !target.key.is_empty() && public::is_public(shared, target).await?;
-    features::check_headers(head, Given { is_public, is_encrypted: shared.encrypted_disks })
+    features::check_headers(head, ObjectProperties { is_public, is_encrypted: shared.encrypted_disks })
 }
 
 fn with_encryption(shared: &Shared, answer: Answer) -> Answer {

@@ -89,8 +89,8 @@ struct Shared {
     keys: auth::keys::Keys,
     certificate: Option<http::tls::Certificate>,
     limits: http::limits::Limits,
-    unverified: web::form::Unverified,
-    counts: Arc<http::record::Counts>,
+    unverified: web::form::UnverifiedForms,
+    counts: Arc<http::record::Metrics>,
 }
 
 impl Shared {
@@ -129,7 +129,7 @@ impl Gateway {
                 encrypted_disks: options.encrypted_disks,
                 cors: web::cors::Cors::new(options.cors),
                 certificate,
-                unverified: web::form::Unverified::default(),
+                unverified: web::form::UnverifiedForms::default(),
                 limits: http::limits::Limits::default(),
                 counts: Arc::default(),
             });
@@ -141,10 +141,10 @@ impl Gateway {
             })?;
             let mut tasks = JoinSet::new();
             let (for_keys, for_certificate) = (shared.clone(), shared.clone());
-            tasks.spawn(async move { for_keys.keys.follow(&for_keys.client).await });
+            tasks.spawn(async move { for_keys.keys.refresh_forever(&for_keys.client).await });
             tasks.spawn(async move {
                 if let Some(certificate) = &for_certificate.certificate {
-                    certificate.follow().await;
+                    certificate.refresh_forever().await;
                 }
             });
             tasks.spawn(sweep::end_old_uploads(shared.clone()));

@@ -20,11 +20,11 @@ pub mod uploads;
 
 use crate::Shared;
 use crate::auth::signature::Payload;
-use crate::body::checksum::Expected;
+use crate::body::checksum::Declared;
 use crate::body::{BodyReader, RawBody};
 use crate::http::answer::Answer;
 use crate::http::error::{Error, Kind, Result, is_missing};
-use crate::http::limits::{Memory, Reserved};
+use crate::http::limits::{MemoryBudget, Reserved};
 use crate::http::request::{Head, Target};
 use client::objects::{Bucket, Object, S3Key};
 use futures::FutureExt;
@@ -46,7 +46,7 @@ pub struct Call {
     target: Target,
     s3_key: Arc<S3Key>,
     payload: Payload,
-    memory: Memory,
+    memory: MemoryBudget,
     /// The target's bucket, with the rights of the S3 key.
     bucket: Bucket,
 }
@@ -65,17 +65,17 @@ pub fn run(op: Op, call: Call, body: &mut RawBody) -> BoxFuture<'_, Result<Answe
         Op::GetObjectTagging => tagging::get(call).boxed(),
         Op::PutObjectTagging => tagging::put(call, body).boxed(),
         Op::DeleteObjectTagging => tagging::delete(call).boxed(),
-        Op::ListObjects => list::first_version(call).boxed(),
-        Op::ListObjectsV2 => list::second_version(call).boxed(),
+        Op::ListObjects => list::objects_v1(call).boxed(),
+        Op::ListObjectsV2 => list::objects_v2(call).boxed(),
         Op::ListObjectVersions => list::versions(call).boxed(),
         Op::DeleteObjects => delete::many(call, body).boxed(),
         Op::GetObject | Op::HeadObject => get::object(call).boxed(),
         Op::PutObject => put::object(call, body).boxed(),
-        Op::CopyObject => Answer::patiently(copy::object(call)).boxed(),
+        Op::CopyObject => Answer::with_keepalive(copy::object(call)).boxed(),
         Op::DeleteObject => delete::one(call).boxed(),
         Op::CreateMultipartUpload => uploads::create(call).boxed(),
         Op::UploadPart => put::part(call, body).boxed(),
-        Op::UploadPartCopy => Answer::patiently(copy::part(call)).boxed(),
+        Op::UploadPartCopy => Answer::with_keepalive(copy::part(call)).boxed(),
         Op::CompleteMultipartUpload => complete::upload(call, body).boxed(),
         Op::AbortMultipartUpload => uploads::abort(call).boxed(),
         Op::ListParts => list_uploads::parts(call).boxed(),
@@ -90,7 +90,7 @@ impl Call {
         target: Target,
         s3_key: Arc<S3Key>,
         payload: Payload,
-        memory: Memory,
+        memory: MemoryBudget,
     ) -> Call {
         let bucket = shared.bucket(&target.bucket).for_s3_key(s3_key.client).with_trash(shared.trash);
         Call { shared, head, target, s3_key, payload, memory, bucket }
@@ -106,12 +106,12 @@ impl Call {
     }
 
     /// The target's bucket with the gateway's own rights, for its directory of uploads.
-    fn unrestricted(&self) -> Bucket {
+    fn unrestricted_bucket(&self) -> Bucket {
         self.shared.bucket(&self.target.bucket)
     }
 
     /// Checks that the S3 key may write `key`, and returns its current object, if any.
-    async fn present(&self, key: &str) -> Result<Option<Object>> {
+    async fn stat_for_write(&self, key: &str) -> Result<Option<Object>> {
         match self.bucket.stat_to_write(key.as_bytes()).await {
             Err(error) if is_missing(&error) => Ok(None),
             found => Ok(found?),
@@ -123,11 +123,11 @@ impl Call {
         if body.length(&self.head, &self.payload)? > SHORT_DOCUMENT_BYTES_MAX {
             return Err(Kind::EntityTooLarge.because("the XML of tags or a setting can have 64 KiB at most"));
         }
-        Ok(self.document(body, Expected::of(&self.head)?).await?.0)
+        Ok(self.document(body, Declared::of(&self.head)?).await?.0)
     }
 
     /// Reads a body of XML. The permit stands for its memory.
-    async fn document(&self, body: &mut RawBody, expected: Expected) -> Result<(Vec<u8>, Option<Reserved>)> {
+    async fn document(&self, body: &mut RawBody, expected: Declared) -> Result<(Vec<u8>, Option<Reserved>)> {
         let length = body.length(&self.head, &self.payload)?;
         if length > DOCUMENT_BYTES_MAX {
             return Err(Kind::EntityTooLarge.because("the XML of a request can have 8 MiB at most"));
@@ -142,12 +142,12 @@ impl Call {
     }
 }
 
-fn of_lookup(error: client::Error, key: &str) -> Error {
+fn lookup_error(error: client::Error, key: &str) -> Error {
     if is_missing(&error) { Error::no_such_key(key) } else { error.into() }
 }
 
 async fn stat(bucket: &Bucket, key: &str) -> Result<Object> {
-    bucket.stat(key.as_bytes()).await.map_err(|error| of_lookup(error, key))
+    bucket.stat(key.as_bytes()).await.map_err(|error| lookup_error(error, key))
 }
 
 fn contended() -> Error {

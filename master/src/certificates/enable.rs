@@ -26,45 +26,50 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How often a master checks for the file `founding`.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long another master has to accept a connection and to answer.
-const ANSWER_LIMIT: Duration = Duration::from_secs(2);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for another master to obtain its certificate. That master's own timeout is shorter.
-const CERTIFY_LIMIT: Duration = Duration::from_secs(40);
+const CERTIFY_TIMEOUT: Duration = Duration::from_secs(40);
 /// Timeout for this master to become the leader, and for a follower to reconnect with TLS.
-const FOLLOW_LIMIT: Duration = Duration::from_secs(5);
+const FOLLOW_TIMEOUT: Duration = Duration::from_secs(5);
 /// Polling interval while waiting for a change of leader or for a follower.
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
+const RECHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// A master accepts connections without TLS for this long after its state has left permissive mode: just
 /// after a start, the state may be stale. The leader refuses the requests on such connections anyway.
 const REFUSE_AFTER: Duration = Duration::from_secs(60);
 /// File that holds a master's new certificate until the master uses it.
-const JOINING: &str = "joining.toml";
+const JOIN_FILE: &str = "joining.toml";
 
 /// In-memory state of a master while certificates are being enabled.
-pub struct Closing {
+pub struct Rollout {
     /// The directory of this master.
     dir: PathBuf,
-    signs: Mutex<Option<Signing>>,
+    pending: Mutex<Option<PendingAuthority>>,
     /// Held while this master gets a certificate.
-    turn: tokio::sync::Mutex<()>,
+    join_lock: tokio::sync::Mutex<()>,
     /// Held while the file `founding` is changed.
-    writing: tokio::sync::Mutex<()>,
+    founding_lock: tokio::sync::Mutex<()>,
 }
 
 /// An authority that is not in the log yet, with which this master signs the other masters' certificates.
-struct Signing {
+struct PendingAuthority {
     authority: Authority,
     /// The masters currently invited to request a certificate. No others get one, because any caller can
     /// claim any master's id.
-    asked: BTreeSet<u64>,
+    invited: BTreeSet<u64>,
     /// The first key that each master presented. The file `founding` preserves these across restarts.
     keys: BTreeMap<u64, PublicKey>,
 }
 
-impl Closing {
-    pub fn new(dir: PathBuf) -> Closing {
-        Closing { dir, signs: Mutex::default(), turn: Default::default(), writing: Default::default() }
+impl Rollout {
+    pub fn new(dir: PathBuf) -> Rollout {
+        Rollout {
+            dir,
+            pending: Mutex::default(),
+            join_lock: Default::default(),
+            founding_lock: Default::default(),
+        }
     }
 
     /// Reads the credential file `name` from this master's directory.
@@ -93,40 +98,40 @@ impl Closing {
             Principal::Server(_) | Principal::Client(_) => None,
         };
         let keys = founders.iter().filter_map(key_of_master).collect();
-        *self.signs.lock() = Some(Signing { authority, asked: BTreeSet::new(), keys });
+        *self.pending.lock() = Some(PendingAuthority { authority, invited: BTreeSet::new(), keys });
         Ok(())
     }
 
     /// Grants or withdraws a master's permission to request a certificate.
-    fn set_asked(&self, id: u64, is_asked: bool) {
-        if let Some(signing) = &mut *self.signs.lock() {
-            match is_asked {
-                true => signing.asked.insert(id),
-                false => signing.asked.remove(&id),
+    fn set_invited(&self, id: u64, is_invited: bool) {
+        if let Some(signing) = &mut *self.pending.lock() {
+            match is_invited {
+                true => signing.invited.insert(id),
+                false => signing.invited.remove(&id),
             };
         }
     }
 
     /// Withdraws all invitations, including those whose requests were cancelled.
-    fn end(&self) {
-        if let Some(signing) = &mut *self.signs.lock() {
-            signing.asked.clear();
+    fn withdraw_invitations(&self) {
+        if let Some(signing) = &mut *self.pending.lock() {
+            signing.invited.clear();
         }
     }
 
     fn key_of(&self, id: u64) -> Option<PublicKey> {
-        self.signs.lock().as_ref()?.keys.get(&id).copied()
+        self.pending.lock().as_ref()?.keys.get(&id).copied()
     }
 
     /// Checks that a master presents the key that was first certified for its id.
-    fn check(&self, id: u64, key: PublicKey) -> anyhow::Result<()> {
-        ensure!(self.key_of(id).is_none_or(|known| known == key), "{}", taken(id));
+    fn check_key(&self, id: u64, key: PublicKey) -> anyhow::Result<()> {
+        ensure!(self.key_of(id).is_none_or(|known| known == key), "{}", key_conflict_message(id));
         Ok(())
     }
 
     /// Persists the key of a master before it gets a certificate. `false` if another key was first.
-    async fn note(&self, id: u64, key: PublicKey) -> anyhow::Result<bool> {
-        let _writing = self.writing.lock().await;
+    async fn record_key(&self, id: u64, key: PublicKey) -> anyhow::Result<bool> {
+        let _writing = self.founding_lock.lock().await;
         if let Some(known) = self.key_of(id) {
             return Ok(known == key);
         }
@@ -139,7 +144,7 @@ impl Closing {
             founding::save(&dir, &AccessCommand::Found { authority, members })
         })
         .await??;
-        if let Some(signing) = &mut *self.signs.lock() {
+        if let Some(signing) = &mut *self.pending.lock() {
             signing.keys.insert(id, key);
         }
         Ok(true)
@@ -148,17 +153,17 @@ impl Closing {
     /// Signs a certificate for a master that was invited to request one.
     async fn sign(&self, cluster: ClusterId, applicant: &Applicant) -> Option<MasterReply> {
         let Role::Master { id: Some(id) } = applicant.role else { return None };
-        let is_asked = |signing: &Signing| signing.asked.contains(&id);
-        if !self.signs.lock().as_ref().is_some_and(is_asked) {
+        let is_invited = |signing: &PendingAuthority| signing.invited.contains(&id);
+        if !self.pending.lock().as_ref().is_some_and(is_invited) {
             return None;
         }
-        match self.note(id, applicant.key).await {
+        match self.record_key(id, applicant.key).await {
             Ok(true) => {}
-            Ok(false) => return Some(MasterReply::refused(Code::Exists, taken(id))),
+            Ok(false) => return Some(MasterReply::refused(Code::Exists, key_conflict_message(id))),
             Err(error) => return Some(MasterReply::refused(Code::Unavailable, format!("{error:#}"))),
         }
-        let signs = self.signs.lock();
-        let authority = &signs.as_ref()?.authority;
+        let pending = self.pending.lock();
+        let authority = &pending.as_ref()?.authority;
         let who = Principal::Master(id);
         Some(MasterReply::Access(AccessReply::Certificate {
             who,
@@ -172,7 +177,7 @@ fn founder(id: u64, key: PublicKey) -> Founder {
     Founder { who: Principal::Master(id), key, name: String::new() }
 }
 
-fn taken(id: u64) -> String {
+fn key_conflict_message(id: u64) -> String {
     format!(
         "another host has taken the certificate of master {id}: delete the file `founding` in the directory of the master on \
          which this began, and `admin.toml`, which the command has written, and repeat the command"
@@ -184,18 +189,18 @@ fn is_signed_by(file: &CredentialFile, authority: &PublicKey) -> bool {
 }
 
 /// Background task that enables certificates once the file `founding` appears.
-pub async fn run(master: Arc<Master>, closing: Arc<Closing>) {
+pub async fn run(master: Arc<Master>, rollout: Arc<Rollout>) {
     let (mut last, mut refused_since) = (String::new(), None);
     let mut is_followed = master.credentials.get().is_some();
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let is_founded = || master.leader.state().access().is_founded();
         if !is_followed && master.credentials.get().is_some() && is_founded() {
             tracing::info!("this master knows the authority");
             is_followed = true;
             tokio::spawn(rotation::follow(master.clone()));
         }
-        let why = match step(&master, &closing, &mut refused_since).await {
+        let why = match step(&master, &rollout, &mut refused_since).await {
             Ok(()) => String::new(),
             Err(error) => format!("{error:#}"),
         };
@@ -206,7 +211,7 @@ pub async fn run(master: Arc<Master>, closing: Arc<Closing>) {
     }
 }
 
-async fn step(master: &Master, closing: &Closing, refused_since: &mut Option<Instant>) -> anyhow::Result<()> {
+async fn step(master: &Master, rollout: &Rollout, refused_since: &mut Option<Instant>) -> anyhow::Result<()> {
     follow_state(master, refused_since).await?;
     // A new cluster that begins with certificates is founded by `founding.rs`.
     if !master.credentials.accept_plain() {
@@ -214,8 +219,8 @@ async fn step(master: &Master, closing: &Closing, refused_since: &mut Option<Ins
     }
     match founding::read(&master.dir)? {
         Some(AccessCommand::Found { authority, members }) => {
-            let done = close(master, closing, authority, members).await;
-            closing.end();
+            let done = enable_certificates(master, rollout, authority, members).await;
+            rollout.withdraw_invitations();
             done
         }
         _ => Ok(()),
@@ -253,7 +258,7 @@ async fn set_plain(master: &Master, plain: Plain) -> anyhow::Result<()> {
 }
 
 /// Starts using a new certificate. Peers that have none are still called without TLS.
-async fn adopt(master: &Master, file: &CredentialFile) -> anyhow::Result<()> {
+async fn install_certificate(master: &Master, file: &CredentialFile) -> anyhow::Result<()> {
     let credential = Credential::of(file).map_err(anyhow::Error::msg)?.context("there is no certificate")?;
     // Write the file `plain` first: without it, a master that has a certificate makes only TLS connections.
     set_plain(master, Plain::Used).await?;
@@ -264,37 +269,37 @@ async fn adopt(master: &Master, file: &CredentialFile) -> anyhow::Result<()> {
 }
 
 /// Gives all masters certificates and the cluster its authority.
-async fn close(
+async fn enable_certificates(
     master: &Master,
-    closing: &Closing,
+    rollout: &Rollout,
     authority: master_core::AuthorityKey,
     mut founders: Vec<Founder>,
 ) -> anyhow::Result<()> {
     let public = authority.public;
     let state = || master.leader.state();
     if state().access().is_founded() {
-        return closing.remove(FOUNDING);
+        return rollout.remove(FOUNDING);
     }
     let term = take_lead(master).await?;
     let _turn = master.changes.lock().await;
     master.leader.ensure_linearizable().await.map_err(|_| anyhow!("this master does not lead any more"))?;
     if state().access().is_founded() {
-        return closing.remove(FOUNDING);
+        return rollout.remove(FOUNDING);
     }
     ensure!(state().has(Feature::Certificates), "not all masters know certificates: upgrade them first");
 
-    closing.begin(&authority.private, &founders)?;
-    certify_itself(master, closing, &public).await?;
+    rollout.begin(&authority.private, &founders)?;
+    certify_itself(master, rollout, &public).await?;
     let others: Vec<u64> = members(&master.leader.raft).into_keys().filter(|id| *id != master.id).collect();
     tracing::info!("this master has a certificate; the others get theirs");
-    try_join_all(others.iter().map(|id| certify(master, closing, *id, public))).await?;
+    try_join_all(others.iter().map(|id| certify(master, rollout, *id, public))).await?;
     tracing::info!("all masters have certificates");
 
     let own = master.credentials.get().and_then(|own| own.key()).context("this master has no certificate")?;
     let mut keys = BTreeMap::from([(master.id, own)]);
     for id in others {
         // One after another, so that a majority always follows this master.
-        keys.insert(id, end_plain(master, closing, id, public).await?);
+        keys.insert(id, require_tls_of(master, rollout, id, public).await?);
     }
     set_plain(master, Plain::Accepted).await?;
     tracing::info!("the masters call each other by TLS only");
@@ -312,7 +317,7 @@ async fn close(
         }
     }
     tracing::info!("the cluster has certificates, and still serves callers without one");
-    closing.remove(FOUNDING)
+    rollout.remove(FOUNDING)
 }
 
 /// Asks the leader to hand over to this master, and returns the term in which it leads.
@@ -321,20 +326,20 @@ async fn take_lead(master: &Master) -> anyhow::Result<u64> {
         return Ok(term);
     }
     let leader = master.leader.current_leader().context("no master leads")?;
-    let (conn, _) = master.peers.dial(leader, ANSWER_LIMIT).await?;
-    ask(&conn, &MasterRequest::TransferLeader { id: master.id }, FOLLOW_LIMIT).await?;
+    let (conn, _) = master.peers.dial(leader, REPLY_TIMEOUT).await?;
+    call_peer(&conn, &MasterRequest::TransferLeader { id: master.id }, FOLLOW_TIMEOUT).await?;
     let began = Instant::now();
     loop {
         match master.leader.leading_term() {
             Some(term) => return Ok(term),
-            None if began.elapsed() > FOLLOW_LIMIT => bail!("master {leader} does not hand over"),
-            None => tokio::time::sleep(LOOK_AGAIN).await,
+            None if began.elapsed() > FOLLOW_TIMEOUT => bail!("master {leader} does not hand over"),
+            None => tokio::time::sleep(RECHECK_INTERVAL).await,
         }
     }
 }
 
 /// Sends a request to another master, and fails unless the reply is `Done`.
-pub(crate) async fn ask(conn: &Conn, request: &MasterRequest, limit: Duration) -> anyhow::Result<()> {
+pub(crate) async fn call_peer(conn: &Conn, request: &MasterRequest, limit: Duration) -> anyhow::Result<()> {
     match conn.call::<_, MasterReply>(request, 0, vec![], limit).await?.0 {
         MasterReply::Done => Ok(()),
         MasterReply::Refused { code, about, .. } if about.is_empty() => bail!("{code}"),
@@ -344,8 +349,8 @@ pub(crate) async fn ask(conn: &Conn, request: &MasterRequest, limit: Duration) -
 }
 
 /// Issues this master's own certificate, unless it already has one.
-async fn certify_itself(master: &Master, closing: &Closing, public: &PublicKey) -> anyhow::Result<()> {
-    if closing.has_certificate_of(public) {
+async fn certify_itself(master: &Master, rollout: &Rollout, public: &PublicKey) -> anyhow::Result<()> {
+    if rollout.has_certificate_of(public) {
         return Ok(());
     }
     ensure!(
@@ -355,48 +360,50 @@ async fn certify_itself(master: &Master, closing: &Closing, public: &PublicKey) 
     );
     let addrs = master.master_addrs();
     let file = {
-        let signs = closing.signs.lock();
-        let signing = signs.as_ref().context("there is no authority")?;
+        let pending = rollout.pending.lock();
+        let signing = pending.as_ref().context("there is no authority")?;
         signing.authority.credential(master.cluster, &addrs, Principal::Master(master.id)).0
     };
-    adopt(master, &file).await
+    install_certificate(master, &file).await
 }
 
 /// Asks another master to obtain its certificate, unless it has one.
-async fn certify(master: &Master, closing: &Closing, id: u64, authority: PublicKey) -> anyhow::Result<()> {
+async fn certify(master: &Master, rollout: &Rollout, id: u64, authority: PublicKey) -> anyhow::Result<()> {
     let done = async {
-        let (conn, _) = master.peers.dial(id, ANSWER_LIMIT).await?;
+        let (conn, _) = master.peers.dial(id, REPLY_TIMEOUT).await?;
         if let PeerIdentity::Member { key, .. } = conn.identity() {
-            return closing.check(id, key);
+            return rollout.check_key(id, key);
         }
-        closing.set_asked(id, true);
-        let done = ask(&conn, &close_request(authority), CERTIFY_LIMIT).await;
-        closing.set_asked(id, false);
+        rollout.set_invited(id, true);
+        let done = call_peer(&conn, &close_request(authority), CERTIFY_TIMEOUT).await;
+        rollout.set_invited(id, false);
         done
     };
     done.await.with_context(|| format!("master {id} gets no certificate"))
 }
 
 /// Asks another master to make only TLS connections from now on. Returns that master's key.
-async fn end_plain(
+async fn require_tls_of(
     master: &Master,
-    closing: &Closing,
+    rollout: &Rollout,
     id: u64,
     authority: PublicKey,
 ) -> anyhow::Result<PublicKey> {
     let done = async {
-        let (conn, _) = master.peers.dial(id, ANSWER_LIMIT).await?;
+        let (conn, _) = master.peers.dial(id, REPLY_TIMEOUT).await?;
         let PeerIdentity::Member { key, .. } = conn.identity() else { bail!("it speaks no TLS yet") };
-        closing.check(id, key)?;
-        ask(&conn, &close_request(authority), ANSWER_LIMIT).await?;
+        rollout.check_key(id, key)?;
+        call_peer(&conn, &close_request(authority), REPLY_TIMEOUT).await?;
         let began = Instant::now();
         loop {
-            let group =
-                master.leader.members_heard(began.elapsed()).context("this master does not lead any more")?;
+            let group = master
+                .leader
+                .members_within(began.elapsed())
+                .context("this master does not lead any more")?;
             match group.all.get(&id) {
                 Some(member) if member.live => return Ok(key),
-                _ if began.elapsed() > FOLLOW_LIMIT => bail!("it does not follow by TLS"),
-                _ => tokio::time::sleep(LOOK_AGAIN).await,
+                _ if began.elapsed() > FOLLOW_TIMEOUT => bail!("it does not follow by TLS"),
+                _ => tokio::time::sleep(RECHECK_INTERVAL).await,
             }
         }
     };
@@ -411,19 +418,21 @@ fn close_request(authority: PublicKey) -> MasterRequest {
 /// requests.
 pub async fn answer(
     master: &Master,
-    closing: &Closing,
+    rollout: &Rollout,
     caller: &PeerIdentity,
     request: &MasterRequest,
 ) -> Option<MasterReply> {
     let MasterRequest::Access(request) = request else { return None };
     match request {
         AccessRequest::Join { applicant, .. } if *caller == PeerIdentity::Stranger => {
-            closing.sign(master.cluster, applicant).await
+            rollout.sign(master.cluster, applicant).await
         }
-        AccessRequest::Close { authority } => Some(match obey(master, closing, caller, authority).await {
-            Ok(()) => MasterReply::Done,
-            Err(error) => MasterReply::refused(Code::Unavailable, format!("{error:#}")),
-        }),
+        AccessRequest::Close { authority } => {
+            Some(match on_close(master, rollout, caller, authority).await {
+                Ok(()) => MasterReply::Done,
+                Err(error) => MasterReply::refused(Code::Unavailable, format!("{error:#}")),
+            })
+        }
         _ => None,
     }
 }
@@ -431,15 +440,15 @@ pub async fn answer(
 /// Handles the leader's `Close` request. Sent without TLS, it makes this master fetch a certificate; with
 /// TLS, stop making plain connections. Anybody can send the former, so the certificate is fetched from the
 /// known leader.
-async fn obey(
+async fn on_close(
     master: &Master,
-    closing: &Closing,
+    rollout: &Rollout,
     caller: &PeerIdentity,
     authority: &PublicKey,
 ) -> anyhow::Result<()> {
     // Wait for an earlier attempt, as the leader may have restarted during it. The leader signs only while
     // its `Close` request is pending here.
-    let _turn = closing.turn.lock().await;
+    let _turn = rollout.join_lock.lock().await;
     let is_founded = master.leader.state().access().is_founded();
     ensure!(!is_founded, "the cluster has an authority");
     let other = master.leader.current_leader().filter(|leader| *leader != master.id);
@@ -448,45 +457,47 @@ async fn obey(
         PeerIdentity::Open if master.credentials.may_call_plain() => {}
         PeerIdentity::Member { who, .. } if *who == Principal::Master(leader) => {
             ensure!(
-                closing.has_certificate_of(authority),
+                rollout.has_certificate_of(authority),
                 "this master has no certificate of this authority"
             );
             return set_plain(master, Plain::Accepted).await;
         }
         _ => bail!("only the leader may ask for this"),
     }
-    if closing.has_certificate_of(authority) {
+    if rollout.has_certificate_of(authority) {
         return Ok(());
     }
     // The command was given on two hosts. One of the two authorities wins on all of them.
-    if let Some(AccessCommand::Found { authority: own, .. }) = founding::read(&closing.dir)?
+    if let Some(AccessCommand::Found { authority: own, .. }) = founding::read(&rollout.dir)?
         && own.public != *authority
     {
         ensure!(own.public > *authority, "the same command was given on this host");
     }
     let group = members(&master.leader.raft);
     let addr = group.get(&leader).context("the leader is no member")?.addr.clone();
-    if closing.file(JOINING).is_some_and(|file| file.certificate.is_some() && !is_signed_by(&file, authority))
+    if rollout
+        .file(JOIN_FILE)
+        .is_some_and(|file| file.certificate.is_some() && !is_signed_by(&file, authority))
     {
-        closing.remove(JOINING)?;
+        rollout.remove(JOIN_FILE)?;
     }
     // The leader requires no token secret: it signs only for the members of its group.
     let token = Token::new(addr, master.cluster, *authority);
-    let path = closing.dir.join(JOINING);
+    let path = rollout.dir.join(JOIN_FILE);
     tokio::select! {
         joined = join(&token, Role::Master { id: Some(master.id) }, &path) => joined?,
-        () = another_leads(master, leader) => bail!("another master leads now"),
+        () = wait_for_other_leader(master, leader) => bail!("another master leads now"),
     };
-    let file = closing.file(JOINING).context("the certificate was not saved")?;
-    adopt(master, &file).await?;
-    closing.remove(FOUNDING)?;
-    closing.remove(JOINING)
+    let file = rollout.file(JOIN_FILE).context("the certificate was not saved")?;
+    install_certificate(master, &file).await?;
+    rollout.remove(FOUNDING)?;
+    rollout.remove(JOIN_FILE)
 }
 
 /// Waits until a master other than `leader` leads.
-async fn another_leads(master: &Master, leader: u64) {
+async fn wait_for_other_leader(master: &Master, leader: u64) {
     while master.leader.current_leader().is_none_or(|now| now == leader) {
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(RECHECK_INTERVAL).await;
     }
 }
 
@@ -504,31 +515,31 @@ mod tests {
             let Ok(Some(AccessCommand::Found { authority, members })) = founding::read(home.path()) else {
                 panic!("the file is there")
             };
-            let closing = Closing::new(home.path().into());
-            closing.begin(&authority.private, &members).expect("the key is valid");
-            closing
+            let rollout = Rollout::new(home.path().into());
+            rollout.begin(&authority.private, &members).expect("the key is valid");
+            rollout
         };
         let keys = [new_key().1, new_key().1];
         let applicant =
             |n: usize| Applicant { key: keys[n], role: Role::Master { id: Some(2) }, name: "h".into() };
-        let closing = begin();
-        assert_eq!(closing.sign(ClusterId(1), &applicant(1)).await, None, "master 2 was not asked");
-        closing.set_asked(2, true);
+        let rollout = begin();
+        assert_eq!(rollout.sign(ClusterId(1), &applicant(1)).await, None, "master 2 was not asked");
+        rollout.set_invited(2, true);
         for _ in 0..2 {
-            let signed = closing.sign(ClusterId(1), &applicant(0)).await;
+            let signed = rollout.sign(ClusterId(1), &applicant(0)).await;
             assert!(
                 matches!(signed, Some(MasterReply::Access(AccessReply::Certificate { .. }))),
                 "{signed:?}"
             );
         }
         let again = begin();
-        again.set_asked(2, true);
-        for closing in [closing, again] {
-            let refused = closing.sign(ClusterId(1), &applicant(1)).await;
+        again.set_invited(2, true);
+        for rollout in [rollout, again] {
+            let refused = rollout.sign(ClusterId(1), &applicant(1)).await;
             assert!(matches!(refused, Some(MasterReply::Refused { code: Code::Exists, .. })), "{refused:?}");
-            assert!(closing.check(2, keys[1]).is_err() && closing.check(2, keys[0]).is_ok());
-            closing.end();
-            assert_eq!(closing.sign(ClusterId(1), &applicant(0)).await, None, "it is over");
+            assert!(rollout.check_key(2, keys[1]).is_err() && rollout.check_key(2, keys[0]).is_ok());
+            rollout.withdraw_invitations();
+            assert_eq!(rollout.sign(ClusterId(1), &applicant(0)).await, None, "it is over");
         }
     }
 }

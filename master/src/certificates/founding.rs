@@ -17,9 +17,9 @@ use std::time::Duration;
 pub use crate::config::FOUNDING;
 
 /// How often a master checks whether the cluster is founded.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Pause between attempts to delete the file.
-const DELETE_AGAIN: Duration = Duration::from_secs(5);
+const DELETE_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// A cluster with certificates that is being created.
 pub struct Founding {
@@ -94,7 +94,7 @@ pub(crate) async fn run(master: Arc<Master>, entry: AccessCommand) {
                 }
             }
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     // The file contains the authority's private key, which is in the masters' log now.
     while let Err(error) = std::fs::remove_file(master.dir.join(FOUNDING)) {
@@ -102,6 +102,6 @@ pub(crate) async fn run(master: Arc<Master>, entry: AccessCommand) {
             break;
         }
         tracing::warn!(%error, "cannot delete the file `founding`: trying again");
-        tokio::time::sleep(DELETE_AGAIN).await;
+        tokio::time::sleep(DELETE_RETRY_DELAY).await;
     }
 }

@@ -17,28 +17,28 @@ use master_core::{AccessCommand, Command, Reply};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use trust::{Ended, is_state_older};
+use trust::{RetiredAuthorities, is_state_older};
 
-pub use acceptance::Acceptance;
+pub use acceptance::CertificateAcceptance;
 
 /// How often the state is compared with the credential file.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often to check whether a rotation has begun or ended. Short, because new members wait for the masters.
-const LOOK_FOR_CHANGE: Duration = Duration::from_millis(100);
+const ROTATION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A master that has had no contact with other masters for this time may have missed the end of a rotation. The others then accept
 /// only a certificate of the latest authority.
 const ALONE_AFTER: Duration = Duration::from_secs(10);
 /// How long the leader has to accept a connection, and to answer.
-const ANSWER_LIMIT: Duration = Duration::from_secs(2);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// File that holds this master's new key until the key is certified.
 const NEW_KEY: &str = "new-key.toml";
 /// Maximum number of members in one `Renewed` log entry.
-const RECORDED_MAX: usize = 1024;
+const RENEWED_PER_ENTRY_MAX: usize = 1024;
 
 /// Background task that keeps this master's credential up to date. Returns at once if there is no credential.
 pub async fn follow(master: Arc<Master>) {
     let Some(mut seen) = master.credentials.get().map(|own| own.authorities().to_vec()) else { return };
-    let (mut last, mut ended) = (String::new(), Ended::default());
+    let (mut last, mut ended) = (String::new(), RetiredAuthorities::default());
     loop {
         pause(&master, &mut seen).await;
         // Local steps come first. All steps run even if one fails: a rotation must also end for a master that
@@ -46,7 +46,7 @@ pub async fn follow(master: Arc<Master>) {
         let renewed = renew(&master, &mut ended).await;
         let replaced = replace_key(&master).await;
         record_renewed(&master).await;
-        let named = name_masters(&master).await;
+        let named = save_master_addrs(&master).await;
         let why =
             renewed.and(replaced).and(named).map_or_else(|error| format!("{error:#}"), |()| String::new());
         if !why.is_empty() && why != last {
@@ -56,11 +56,11 @@ pub async fn follow(master: Arc<Master>) {
     }
 }
 
-/// Waits for `LOOK`, or until the state has other authorities than those `seen` last.
+/// Waits for `POLL_INTERVAL`, or until the state has other authorities than those `seen` last.
 async fn pause(master: &Master, seen: &mut Vec<PublicKey>) {
     let began = Instant::now();
-    while began.elapsed() < LOOK {
-        tokio::time::sleep(LOOK_FOR_CHANGE).await;
+    while began.elapsed() < POLL_INTERVAL {
+        tokio::time::sleep(ROTATION_POLL_INTERVAL).await;
         let trusted = trusted(master);
         if trusted != *seen && !is_state_older(seen, &trusted) {
             *seen = trusted;
@@ -75,7 +75,7 @@ fn trusted(master: &Master) -> Vec<PublicKey> {
 }
 
 /// Keeps the addresses of all masters in the credential file: an administrator uses it when the first master is lost.
-async fn name_masters(master: &Master) -> anyhow::Result<()> {
+async fn save_master_addrs(master: &Master) -> anyhow::Result<()> {
     let mut masters = master.master_addrs();
     masters.sort();
     let text = std::fs::read_to_string(master.dir.join(CREDENTIAL))?;
@@ -105,7 +105,7 @@ async fn record_renewed(master: &Master) {
         members.retain(|who| !matches!(who, Principal::Master(_)) && access.is_outdated(*who));
         members.retain(|who| access.key_of(*who).is_some());
     }
-    members.truncate(RECORDED_MAX);
+    members.truncate(RENEWED_PER_ENTRY_MAX);
     if !members.is_empty() {
         // Without a majority nothing is decided, and the next round tries again.
         let command = Command::Access(AccessCommand::Renewed { authority, members });
@@ -155,8 +155,8 @@ async fn replace_key(master: &Master) -> anyhow::Result<()> {
         };
     }
     let Some(leader) = master.leader.current_leader() else { return Ok(()) };
-    let (conn, _) = master.peers.dial(leader, ANSWER_LIMIT).await?;
-    enable::ask(&conn, &MasterRequest::Access(AccessRequest::ReplaceKey { key }), ANSWER_LIMIT).await
+    let (conn, _) = master.peers.dial(leader, REPLY_TIMEOUT).await?;
+    enable::call_peer(&conn, &MasterRequest::Access(AccessRequest::ReplaceKey { key }), REPLY_TIMEOUT).await
 }
 
 /// The key that this master has made for the rotation in progress, or for an earlier one.
@@ -171,7 +171,7 @@ fn begun_key(dir: &Path) -> anyhow::Result<Option<(CredentialFile, PublicKey)>> 
 
 /// Changes the credential file to what the state demands: the trusted authorities, and a certificate for the present
 /// key. Each master has the authority's key in its state, and signs for itself.
-async fn renew(master: &Master, ended: &mut Ended) -> anyhow::Result<()> {
+async fn renew(master: &Master, ended: &mut RetiredAuthorities) -> anyhow::Result<()> {
     let is_alone = master.leader.leading_term().is_none() && master.contacts.silence() > ALONE_AFTER;
     let (who, Some(own)) = (Principal::Master(master.id), master.credentials.get()) else { return Ok(()) };
     let (trusted, authority, key, knows_own) = {

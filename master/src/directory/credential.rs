@@ -18,7 +18,7 @@ pub const CLOSED: &str = "closed";
 /// listener needs this before the state is loaded: clients of earlier builds take a refusal as final.
 pub const PLAIN: &str = "plain";
 /// File with the id of the lost master whose certificate this master borrows after a recovery from a backup.
-const SHOWN_AS: &str = "shown-as";
+const BORROWED_ID_FILE: &str = "shown-as";
 const ACCEPTED: &str = "accepted\n";
 const USED: &str = "used\n";
 
@@ -51,13 +51,13 @@ pub(crate) fn save_plain(dir: &Path, plain: Plain) -> anyhow::Result<()> {
 }
 
 /// Records that this master borrows the certificate of the master `lost`.
-pub(crate) fn save_shown_as(dir: &Path, lost: u64) -> anyhow::Result<()> {
-    write(&dir.join(SHOWN_AS), &lost.to_string())
+pub(crate) fn save_borrowed_id(dir: &Path, lost: u64) -> anyhow::Result<()> {
+    write(&dir.join(BORROWED_ID_FILE), &lost.to_string())
 }
 
 /// Whether this master has borrowed the certificate of `owner`.
-fn is_shown_as(dir: &Path, owner: Option<Principal>) -> bool {
-    let lost = std::fs::read_to_string(dir.join(SHOWN_AS)).ok().and_then(|text| text.parse().ok());
+fn is_borrowed_from(dir: &Path, owner: Option<Principal>) -> bool {
+    let lost = std::fs::read_to_string(dir.join(BORROWED_ID_FILE)).ok().and_then(|text| text.parse().ok());
     lost.is_some_and(|lost| owner == Some(Principal::Master(lost)))
 }
 
@@ -91,7 +91,7 @@ pub(crate) fn load(config: &Config) -> anyhow::Result<Credentials> {
     let credential = parse(&text).with_context(|| path.display().to_string())?;
     let (cluster, owner) = (credential.cluster(), credential.principal());
     ensure!(cluster == config.cluster_id(), "{} is of another cluster, {cluster}", path.display());
-    if owner != Some(Principal::Master(config.id)) && !is_shown_as(&config.dir, owner) {
+    if owner != Some(Principal::Master(config.id)) && !is_borrowed_from(&config.dir, owner) {
         let owner = owner.map_or("nobody".into(), |owner| owner.to_string());
         bail!("{} is the credential of {owner}, not of master {}", path.display(), config.id);
     }

@@ -40,7 +40,7 @@ use std::time::{Duration, SystemTime};
 /// Upper bound for the chunkservers that were admitted since the recovered state.
 const ADMITTED_SINCE: u32 = 1 << 16;
 /// How often the recovery checks which stores have not reported yet.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// What is left of a lost group: the contents of a master's directory, or of a backup.
 struct OldGroupState {
@@ -77,47 +77,52 @@ pub fn recover(
     from: &Path,
     source: &Source,
     accepted: &AcceptedLoss,
-    mut tell: impl FnMut(Awaited),
+    mut on_progress: impl FnMut(Awaited),
 ) -> anyhow::Result<Recovered> {
     std::fs::create_dir_all(&config.dir).with_context(|| format!("make {}", config.dir.display()))?;
-    ensure!(!super::is_its_own(config)?, "{} has a master already: start it", config.dir.display());
+    ensure!(!super::belongs_to_master(config)?, "{} has a master already: start it", config.dir.display());
     // Existing files may belong to anybody: a chunkserver's directory has a `log`, too.
     let (is_empty, dir) = (std::fs::read_dir(&config.dir)?.next().is_none(), config.dir.display());
     ensure!(is_empty, "{dir} is not empty: a recovered master begins in a directory of its own");
     // The lock is held until the new directory is complete.
-    let (mut left, _lock) = match from.is_file() {
+    let (mut old, _lock) = match from.is_file() {
         true => (read_backup(config, from)?, None),
         false => {
-            let lock = take(config, from)?;
+            let lock = lock_old_directory(config, from)?;
             (read(from)?, Some(lock))
         }
     };
-    let certificate = Certificate::new(config, &mut left.state, source)?;
+    let certificate = Certificate::new(config, &mut old.state, source)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let credential = certificate.as_ref().map(|own| Credential::of(&own.file).map_err(anyhow::Error::msg));
     let credentials = Credentials::from(credential.transpose()?.flatten());
     let joining = certificate.as_ref().and_then(|own| own.joining.as_ref()).map(|authority| {
         let token = Token::new(config.listen.clone(), config.cluster_id(), authority.public());
-        tell(Awaited::Joins(&token));
+        on_progress(Awaited::Joins(&token));
         let authority = Authority::from_secret(&authority.secret()).expect("it is valid");
-        Joining { authority, cluster: config.cluster_id(), token: token.hash(), keys: Mutex::default() }
+        RejoinAuthority {
+            authority,
+            cluster: config.cluster_id(),
+            token: token.hash(),
+            keys: Mutex::default(),
+        }
     });
     let lost = &accepted.stores;
-    let survey = survey(config, &left.state, credentials, joining, lost, &mut tell);
+    let survey = survey(config, &old.state, credentials, joining, lost, &mut on_progress);
     let mut survey = runtime.block_on(survey)?;
     if accepted.changes {
         survey.accept_outdated();
     }
     let wall =
         SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).context("the clock is before 1970")?;
-    let lost: Vec<StoreId> = lost.iter().copied().filter(|id| left.state.store(*id).is_some()).collect();
-    let recovered = left.state.recover(survey, &lost, wall.as_nanos() as i64);
+    let lost: Vec<StoreId> = lost.iter().copied().filter(|id| old.state.store(*id).is_some()).collect();
+    let recovered = old.state.recover(survey, &lost, wall.as_nanos() as i64);
     let recovered = recovered.map_err(|refusal| anyhow::anyhow!("{refusal}"))?;
-    left.state.record_restore(&from.display().to_string(), wall.as_nanos() as i64);
+    old.state.record_restore(&from.display().to_string(), wall.as_nanos() as i64);
     if let Some(certificate) = &certificate {
-        certificate.save(config, &mut left.state)?;
+        certificate.save(config, &mut old.state)?;
     }
-    runtime.block_on(write(config, &left))?;
+    runtime.block_on(write(config, &old))?;
     // The identity is written last: a master starts only from a directory that has one.
     crate::directory::claim(config)?;
     Ok(recovered)
@@ -127,7 +132,7 @@ const USED_ID: &str =
     "the `id` in the configuration was in use; choose one that no master of this cluster had";
 
 /// Locks the directory of a master of this cluster that is not running.
-fn take(config: &Config, from: &Path) -> anyhow::Result<File> {
+fn lock_old_directory(config: &Config, from: &Path) -> anyhow::Result<File> {
     ensure!(from.exists(), "{}: no such file or directory", from.display());
     let old = super::identity_in(from)?.with_context(|| format!("{} holds no master", from.display()))?;
     let same_cluster = old.starts_with(&format!("cluster {}\n", config.cluster));
@@ -182,9 +187,9 @@ async fn survey(
     config: &Config,
     state: &Metadata,
     credentials: Credentials,
-    joining: Option<Joining>,
+    joining: Option<RejoinAuthority>,
     lost: &[StoreId],
-    tell: &mut impl FnMut(Awaited),
+    on_progress: &mut impl FnMut(Awaited),
 ) -> anyhow::Result<Survey> {
     let listener = tokio::net::TcpListener::bind(&config.listen).await;
     let listener = listener.with_context(|| format!("bind {}; is the port in use?", config.listen))?;
@@ -198,18 +203,19 @@ async fn survey(
     let mut refused = BTreeMap::new();
     loop {
         let missing: Vec<StoreId> = {
-            let told = server.listings.lock().expect("never poisoned");
-            for (store, refusal) in told.refused.iter().filter(|(store, _)| is_awaited(store)) {
+            let listings = server.listings.lock().expect("never poisoned");
+            for (store, refusal) in listings.refused.iter().filter(|(store, _)| is_awaited(store)) {
                 if refused.insert(*store, refusal.clone()).is_none() {
-                    tell(Awaited::Nothing(*store, refusal));
+                    on_progress(Awaited::Nothing(*store, refusal));
                 }
             }
-            let has_told = |id: &StoreId| told.after.get(id) == Some(&None);
-            let mut missing: Vec<StoreId> = known.iter().copied().filter(|id| !has_told(id)).collect();
+            let has_reported = |id: &StoreId| listings.after.get(id) == Some(&None);
+            let mut missing: Vec<StoreId> = known.iter().copied().filter(|id| !has_reported(id)).collect();
             if missing.is_empty() {
                 // Some stores may be newer than the recovered state.
-                missing
-                    .extend(told.survey.members().into_iter().filter(|id| is_awaited(id) && !has_told(id)));
+                missing.extend(
+                    listings.survey.members().into_iter().filter(|id| is_awaited(id) && !has_reported(id)),
+                );
             }
             missing
         };
@@ -217,17 +223,17 @@ async fn survey(
             break;
         }
         if before.as_ref() != Some(&missing) {
-            tell(Awaited::Stores(&missing));
+            on_progress(Awaited::Stores(&missing));
             before = Some(missing);
         }
         tokio::select! {
-            _ = tokio::time::sleep(LOOK) => {}
+            _ = tokio::time::sleep(POLL_INTERVAL) => {}
             _ = tokio::signal::ctrl_c() => bail!("stopped; nothing was changed"),
         }
     }
     serving.abort();
-    let told = std::mem::take(&mut *server.listings.lock().expect("never poisoned"));
-    Ok(told.survey)
+    let listings = std::mem::take(&mut *server.listings.lock().expect("never poisoned"));
+    Ok(listings.survey)
 }
 
 /// The stores' chunk reports so far. `after` has the last chunk of each report, or `None` once it is
@@ -261,12 +267,12 @@ struct Listing {
 struct SurveyServer {
     state: Metadata,
     lost: Vec<StoreId>,
-    joining: Option<Joining>,
+    joining: Option<RejoinAuthority>,
     listings: Mutex<StoreListings>,
 }
 
 /// Gives chunkservers new certificates, because none of the masters' private keys is left.
-struct Joining {
+struct RejoinAuthority {
     authority: Authority,
     cluster: ClusterId,
     /// SHA-256 of the token's secret.
@@ -275,7 +281,7 @@ struct Joining {
     keys: Mutex<Vec<PublicKey>>,
 }
 
-impl Joining {
+impl RejoinAuthority {
     /// `next` is the first number that no chunkserver had in the recovered state.
     fn admit(&self, next: ServerId, secret: &Secret, applicant: &Applicant) -> MasterReply {
         if hash_of(secret) != self.token {
@@ -308,7 +314,7 @@ impl SurveyServer {
         }
     }
 
-    fn registers(&self, register: Register, by: Option<CertifiedServer>) -> StoreReply {
+    fn on_register(&self, register: Register, by: Option<CertifiedServer>) -> StoreReply {
         let id = match self.state.stores().may_report_chunks(&register, &self.lost) {
             Ok(Some(id)) => id,
             Ok(None) => return StoreReply::RequestChunks { after: None },
@@ -319,23 +325,23 @@ impl SurveyServer {
                 return StoreReply::Refused { refusal, leader: None };
             }
         };
-        let mut told = self.listings.lock().expect("never poisoned");
-        told.uuids.insert(register.uuid, (id, by.map(|(server, _)| server)));
-        told.survey.store(id, register, by);
-        StoreReply::RequestChunks { after: *told.after.entry(id).or_insert(Some(ChunkHandle::HOLE)) }
+        let mut listings = self.listings.lock().expect("never poisoned");
+        listings.uuids.insert(register.uuid, (id, by.map(|(server, _)| server)));
+        listings.survey.store(id, register, by);
+        StoreReply::RequestChunks { after: *listings.after.entry(id).or_insert(Some(ChunkHandle::HOLE)) }
     }
 
     /// Handles one page of a store's report. Chunks come first, then strips.
-    fn holds(
+    fn on_listing(
         &self,
         uuid: u128,
         Listing { chunks, strips, removals, cluster }: Listing,
         last: bool,
         by: Option<ServerId>,
     ) -> StoreReply {
-        let mut told = self.listings.lock().expect("never poisoned");
-        let known = told.uuids.get(&uuid).filter(|(_, server)| *server == by);
-        let Some((id, _)) = known.copied() else { return not_yet() };
+        let mut listings = self.listings.lock().expect("never poisoned");
+        let known = listings.uuids.get(&uuid).filter(|(_, server)| *server == by);
+        let Some((id, _)) = known.copied() else { return unavailable() };
         if chunks.iter().any(|held| held.config.invalid().is_some())
             || !strips.iter().all(ReportedStrip::is_sound)
         {
@@ -346,13 +352,13 @@ impl SurveyServer {
             .map(|held| held.strip)
             .or(chunks.last().map(|held| held.config.handle))
             .filter(|_| !last);
-        told.survey.add_remembered(cluster, &self.state);
-        strips.into_iter().for_each(|held| told.survey.add_strip(id, held));
-        removals.into_iter().for_each(|removal| told.survey.add_strip_removal(id, removal));
+        listings.survey.add_remembered(cluster, &self.state);
+        strips.into_iter().for_each(|held| listings.survey.add_strip(id, held));
+        removals.into_iter().for_each(|removal| listings.survey.add_strip_removal(id, removal));
         for held in chunks {
-            told.survey.add_copy(id, held);
+            listings.survey.add_copy(id, held);
         }
-        told.after.insert(id, after);
+        listings.after.insert(id, after);
         StoreReply::RequestChunks { after }
     }
 }
@@ -374,7 +380,7 @@ impl StoreListings {
     }
 }
 
-fn not_yet() -> StoreReply {
+fn unavailable() -> StoreReply {
     StoreReply::Refused { refusal: Code::Unavailable.into(), leader: None }
 }
 
@@ -394,17 +400,17 @@ impl Handler for SurveyServer {
         let reply = match frame.header.kind {
             Kind::StoreRequest if !self.is_chunkserver(caller) => Code::NoRight.into(),
             Kind::StoreRequest => match common::wire::decode(&frame.body) {
-                Ok(StoreRequest::Register(register)) => Reply::new(self.registers(register, by), vec![]),
+                Ok(StoreRequest::Register(register)) => Reply::new(self.on_register(register, by), vec![]),
                 Ok(StoreRequest::AskPosition { uuid }) => {
                     Reply::new(StoreReply::Position(self.state.position_of(uuid)), vec![])
                 }
                 Ok(StoreRequest::ReportChunks { uuid, chunks, last }) => Reply::new(
-                    self.holds(uuid, Listing { chunks, ..Listing::default() }, last, server),
+                    self.on_listing(uuid, Listing { chunks, ..Listing::default() }, last, server),
                     vec![],
                 ),
                 Ok(StoreRequest::ReportStrips { uuid, strips, cluster, last, removals: Late(removals) }) => {
                     let listing = Listing { chunks: vec![], strips, removals, cluster };
-                    Reply::new(self.holds(uuid, listing, last, server), vec![])
+                    Reply::new(self.on_listing(uuid, listing, last, server), vec![])
                 }
                 Ok(StoreRequest::ReportAccess { uuid, version, clients, removed, last }) => {
                     let clients = clients.into_iter().map(|id| (id, StoreRight::Read)).collect();
@@ -418,7 +424,7 @@ impl Handler for SurveyServer {
                     | StoreRequest::HeartbeatSince { .. }
                     | StoreRequest::HeartbeatAccess { .. },
                 ) => Reply::new(StoreReply::Lapsed, vec![]),
-                Ok(_) => Reply::new(not_yet(), vec![]),
+                Ok(_) => Reply::new(unavailable(), vec![]),
                 Err(code) => code.into(),
             },
             Kind::MasterRequest => {
@@ -437,17 +443,18 @@ impl Handler for SurveyServer {
 }
 
 /// Writes a Raft snapshot of the state, and a log that begins after it, for a group of one master.
-async fn write(config: &Config, left: &OldGroupState) -> anyhow::Result<()> {
+async fn write(config: &Config, old: &OldGroupState) -> anyhow::Result<()> {
     let node = RaftNode::new(&config.listen);
     let voters = Voters::new(vec![BTreeSet::from([config.id])], BTreeMap::from([(config.id, node)]))?;
-    let last_membership = Membership::new(Some(left.last), voters);
-    let room = DiskSpace::open(&config.dir.join("snapshot")).context("take room for an image")?;
-    let (images, _) = image::Images::open(room.clone())?;
-    let meta = SnapshotMeta { last_log_id: Some(left.last), last_membership };
-    images.make(&meta, &left.state).context("write the image")?;
-    let mut log = LogStore::open(&config.dir.join("log"), config.id, room).context("make the Raft log")?;
-    log.save_vote(&Vote::new(left.term + RECOVERY_TERMS, config.id)).await.context("write the Raft log")?;
-    log.purge(left.last).await.context("write the Raft log")
+    let last_membership = Membership::new(Some(old.last), voters);
+    let disk_space = DiskSpace::open(&config.dir.join("snapshot")).context("take room for an image")?;
+    let (images, _) = image::Images::open(disk_space.clone())?;
+    let meta = SnapshotMeta { last_log_id: Some(old.last), last_membership };
+    images.make(&meta, &old.state).context("write the image")?;
+    let mut log =
+        LogStore::open(&config.dir.join("log"), config.id, disk_space).context("make the Raft log")?;
+    log.save_vote(&Vote::new(old.term + RECOVERY_TERMS, config.id)).await.context("write the Raft log")?;
+    log.purge(old.last).await.context("write the Raft log")
 }
 
 #[cfg(test)]
@@ -482,13 +489,13 @@ mod tests {
 
     async fn append(log: &mut LogStore, entries: std::ops::Range<u64>) {
         for first in entries.clone().step_by(50) {
-            let (tell, told) = TypeConfig::oneshot();
+            let (sender, flushed) = TypeConfig::oneshot();
             let some = (first..entries.end.min(first + 50)).map(|index| RaftEntry {
                 log_id: log_id(index),
                 payload: EntryPayload::Normal(Logged(Arc::new(entry(index)))),
             });
-            log.append(some, IOFlushed::signal(tell)).await.expect("there is space");
-            told.await.expect("it is told").expect("it is written");
+            log.append(some, IOFlushed::signal(sender)).await.expect("there is space");
+            flushed.await.expect("it is told").expect("it is written");
             log.save_committed(Some(log_id(first))).await.expect("it is noted");
         }
     }
@@ -506,14 +513,14 @@ mod tests {
         let home = tempfile::TempDir::new().expect("a directory");
         let (dir, images) = (home.path(), home.path().join("snapshot"));
         let is_after = |entries: u64, what: &str| {
-            let left = read(dir).unwrap_or_else(|error| panic!("{what}: {error:#}"));
-            assert_eq!(left.last.index, entries - 1, "{what}");
-            assert_eq!(left.state.fixed_digest(), after(entries).fixed_digest(), "{what}");
+            let old = read(dir).unwrap_or_else(|error| panic!("{what}: {error:#}"));
+            assert_eq!(old.last.index, entries - 1, "{what}");
+            assert_eq!(old.state.fixed_digest(), after(entries).fixed_digest(), "{what}");
             let last = format!("/d{}", (entries - 1) / 2 * 2);
-            assert!(left.state.stat(last.as_bytes()).is_ok(), "{what}");
+            assert!(old.state.stat(last.as_bytes()).is_ok(), "{what}");
         };
-        let room = DiskSpace::open(&images).expect("there is space");
-        let mut log = LogStore::open(&dir.join("log"), 1, room.clone()).expect("an empty log opens");
+        let disk_space = DiskSpace::open(&images).expect("there is space");
+        let mut log = LogStore::open(&dir.join("log"), 1, disk_space.clone()).expect("an empty log opens");
         append(&mut log, 0..ENTRIES).await;
         is_after(ENTRIES, "many segments, no image");
 
@@ -521,7 +528,7 @@ mod tests {
         std::fs::write(images.join("incoming-0"), "half an im").expect("there is space");
         is_after(ENTRIES, "killed while it wrote its first image");
 
-        let (made, _) = image::Images::open(room.clone()).expect("there is none");
+        let (made, _) = image::Images::open(disk_space.clone()).expect("there is none");
         let meta = SnapshotMeta { last_log_id: Some(log_id(1999)), last_membership: Membership::default() };
         made.make(&meta, &after(2000)).expect("there is space");
         is_after(ENTRIES, "an image, and the whole log");

@@ -23,7 +23,7 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 /// Shown to visitors who may not see names of files and clients.
-const NO_NAMES: &str = "Files, events and clients are shown only to root, to the user as which this master runs, and to visitors \
+const NAMES_HIDDEN_NOTICE: &str = "Files, events and clients are shown only to root, to the user as which this master runs, and to visitors \
                         with the password. To have one, set `http_token_file` in the master's configuration.";
 
 pub struct Dashboard {

@@ -42,18 +42,18 @@ impl<T> Batch<T> {
 pub struct Batcher<T> {
     /// The commands, each with its size in bytes.
     queue: mpsc::Receiver<(T, usize)>,
-    pause: Pause,
+    pause: PreciseTimer,
     /// Expected size of the next batch: the last batch plus the commands that were queued when it completed.
     expected: usize,
     /// How long to wait for the expected commands.
-    patience: Duration,
+    max_wait: Duration,
     began: Instant,
 }
 
 impl<T> Batcher<T> {
     pub fn new(queue: mpsc::Receiver<(T, usize)>) -> io::Result<Batcher<T>> {
-        let (expected, patience, began) = (1, Duration::ZERO, Instant::now());
-        Ok(Batcher { queue, pause: Pause::new()?, expected, patience, began })
+        let (expected, max_wait, began) = (1, Duration::ZERO, Instant::now());
+        Ok(Batcher { queue, pause: PreciseTimer::new()?, expected, max_wait, began })
     }
 
     /// The next batch; empty when the queue is closed.
@@ -67,7 +67,7 @@ impl<T> Batcher<T> {
             // Lets requests that have already arrived reach the queue.
             tokio::task::yield_now().await;
         }
-        let until = Instant::now() + self.patience;
+        let until = Instant::now() + self.max_wait;
         loop {
             while !batch.is_full()
                 && let Ok((command, bytes)) = self.queue.try_recv()
@@ -93,19 +93,19 @@ impl<T> Batcher<T> {
     /// Records that a batch of `len` commands has been written.
     pub fn done(&mut self, len: usize) {
         self.expected = len + self.queue.len();
-        self.patience = (GATHER_ROUNDS * self.began.elapsed()).min(GATHER_MAX);
+        self.max_wait = (GATHER_ROUNDS * self.began.elapsed()).min(GATHER_MAX);
     }
 }
 
 /// Pauses that are shorter than a tick of the runtime's timers, which is a millisecond.
-struct Pause {
+struct PreciseTimer {
     timer: AsyncFd<OwnedFd>,
     /// The deadline for which the timer is armed. Resuming an interrupted pause then needs no system call.
     set: Option<Instant>,
 }
 
-impl Pause {
-    fn new() -> io::Result<Pause> {
+impl PreciseTimer {
+    fn new() -> io::Result<PreciseTimer> {
         use rustix::time::{TimerfdClockId, TimerfdFlags, timerfd_create};
         let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
         let timer = timerfd_create(TimerfdClockId::Monotonic, flags)?;
@@ -113,7 +113,7 @@ impl Pause {
             deprecated,
             reason = "`register` is unsafe, but an `OwnedFd` keeps its descriptor, so this is sound"
         )]
-        AsyncFd::new(timer).map(|timer| Pause { timer, set: None })
+        AsyncFd::new(timer).map(|timer| PreciseTimer { timer, set: None })
     }
 
     async fn until(&mut self, end: Instant) {
@@ -143,24 +143,24 @@ mod tests {
 
     const LIMIT: Duration = Duration::from_secs(10);
 
-    fn groups() -> (mpsc::Sender<(u32, usize)>, Batcher<u32>) {
+    fn batcher() -> (mpsc::Sender<(u32, usize)>, Batcher<u32>) {
         let (send, queue) = mpsc::channel(2 * BATCH_MAX);
         (send, Batcher::new(queue).expect("there are descriptors"))
     }
 
-    async fn next(groups: &mut Batcher<u32>) -> Vec<u32> {
-        tokio::time::timeout(LIMIT, groups.next()).await.expect("in time")
+    async fn next(batcher: &mut Batcher<u32>) -> Vec<u32> {
+        tokio::time::timeout(LIMIT, batcher.next()).await.expect("in time")
     }
 
     #[tokio::test]
     async fn a_batch_waits_for_as_many_commands_as_there_were() {
-        let (send, mut groups) = groups();
+        let (send, mut batcher) = batcher();
         send.try_send((1, 1)).expect("the queue has space");
         send.try_send((2, 1)).expect("the queue has space");
-        assert_eq!(next(&mut groups).await, [1, 2]);
+        assert_eq!(next(&mut batcher).await, [1, 2]);
         send.try_send((3, 1)).expect("the queue has space");
-        groups.done(2);
-        groups.patience = 2 * LIMIT;
+        batcher.done(2);
+        batcher.max_wait = 2 * LIMIT;
         tokio::spawn(async move {
             tokio::time::sleep(Duration::from_millis(5)).await;
             send.send((4, 1)).await.expect("somebody takes it");
@@ -169,46 +169,46 @@ mod tests {
             // The queue stays open, so only the number shows that all have arrived.
             std::future::pending::<()>().await;
         });
-        assert_eq!(next(&mut groups).await, [3, 4, 5]);
+        assert_eq!(next(&mut batcher).await, [3, 4, 5]);
     }
 
     #[tokio::test]
     async fn a_batch_does_not_wait_long_for_missing_commands() {
-        let (send, mut groups) = groups();
-        (groups.expected, groups.patience) = (8, Duration::from_millis(1));
+        let (send, mut batcher) = batcher();
+        (batcher.expected, batcher.max_wait) = (8, Duration::from_millis(1));
         send.try_send((1, 1)).expect("the queue has space");
-        assert_eq!(next(&mut groups).await, [1]);
-        groups.done(1);
-        assert_eq!(groups.expected, 1);
-        assert!(groups.patience <= GATHER_MAX);
+        assert_eq!(next(&mut batcher).await, [1]);
+        batcher.done(1);
+        assert_eq!(batcher.expected, 1);
+        assert!(batcher.max_wait <= GATHER_MAX);
     }
 
     #[tokio::test]
     async fn a_single_client_does_not_wait() {
-        let (send, mut groups) = groups();
-        groups.patience = 2 * LIMIT;
+        let (send, mut batcher) = batcher();
+        batcher.max_wait = 2 * LIMIT;
         send.try_send((1, 1)).expect("the queue has space");
-        assert_eq!(next(&mut groups).await, [1]);
+        assert_eq!(next(&mut batcher).await, [1]);
     }
 
     #[tokio::test]
     async fn batches_are_bounded_and_end_with_the_queue() {
-        let (send, mut groups) = groups();
-        (groups.expected, groups.patience) = (2 * BATCH_MAX, 2 * LIMIT);
+        let (send, mut batcher) = batcher();
+        (batcher.expected, batcher.max_wait) = (2 * BATCH_MAX, 2 * LIMIT);
         (0..BATCH_MAX as u32 + 1).for_each(|n| send.try_send((n, 1)).expect("the queue has space"));
         drop(send);
-        assert_eq!(next(&mut groups).await.len(), BATCH_MAX);
-        assert_eq!(next(&mut groups).await, [BATCH_MAX as u32]);
-        assert!(next(&mut groups).await.is_empty());
+        assert_eq!(next(&mut batcher).await.len(), BATCH_MAX);
+        assert_eq!(next(&mut batcher).await, [BATCH_MAX as u32]);
+        assert!(next(&mut batcher).await.is_empty());
     }
 
     #[tokio::test]
     async fn a_batch_ends_with_the_command_that_fills_it() {
-        let (send, mut groups) = groups();
-        (groups.expected, groups.patience) = (BATCH_MAX, 2 * LIMIT);
+        let (send, mut batcher) = batcher();
+        (batcher.expected, batcher.max_wait) = (BATCH_MAX, 2 * LIMIT);
         (0..3).for_each(|n| send.try_send((n, BATCH_BYTES / 2)).expect("the queue has space"));
-        assert_eq!(next(&mut groups).await, [0, 1]);
+        assert_eq!(next(&mut batcher).await, [0, 1]);
         drop(send);
-        assert_eq!(next(&mut groups).await, [2]);
+        assert_eq!(next(&mut batcher).await, [2]);
     }
 }

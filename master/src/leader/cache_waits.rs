@@ -10,20 +10,20 @@ use tokio::sync::futures::Notified;
 
 /// Wakes the polls of mounts, and the changes that wait for invalidations.
 #[derive(Default)]
-pub struct CacheWakes {
+pub struct CacheWakers {
     /// The mounts, by the numbers of their leases.
     mounts: Mutex<BTreeMap<u64, Arc<Notify>>>,
     changes: Notify,
 }
 
-impl CacheWakes {
+impl CacheWakers {
     /// Subscribes a mount's poll to new invalidations. The caller must call `unsubscribe` afterwards.
-    pub fn mount(&self, lease: u64) -> Arc<Notify> {
+    pub fn subscribe(&self, lease: u64) -> Arc<Notify> {
         self.mounts.lock().entry(lease).or_default().clone()
     }
 
     /// Ends a subscription, and frees the signal if no other poll uses it.
-    pub fn left(&self, lease: u64, notify: Arc<Notify>) {
+    pub fn unsubscribe(&self, lease: u64, notify: Arc<Notify>) {
         drop(notify);
         let mut mounts = self.mounts.lock();
         if mounts.get(&lease).is_some_and(|notify| Arc::strong_count(notify) == 1) {
@@ -38,7 +38,7 @@ impl CacheWakes {
     }
 
     /// Completes at the next call of `wake_changes`.
-    pub fn change(&self) -> Notified<'_> {
+    pub fn next_progress(&self) -> Notified<'_> {
         self.changes.notified()
     }
 
@@ -65,6 +65,6 @@ impl CacheMark {
 impl Drop for CacheMark {
     fn drop(&mut self) {
         self.leader.end_cache_mark(self.term, self.number);
-        self.leader.cache_wakes.wake_changes();
+        self.leader.cache_wakers.wake_changes();
     }
 }

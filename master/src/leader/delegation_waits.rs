@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
 /// How often a waiting request checks whether the holder has become silent.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// How often to check for holders that have long been silent.
 const IDLE_CHECK: Duration = Duration::from_secs(30);
 
@@ -22,15 +22,15 @@ pub struct DelegationRecaller {
     leader: Arc<Leader>,
     leases: Mutex<DelegationLeases>,
     /// Wakes the clients that long-poll for recalls.
-    wanted: Notify,
+    recalled: Notify,
     /// Wakes the requests that wait for a delegation to be returned.
     returned: Notify,
 }
 
 impl DelegationRecaller {
     pub fn new(leader: Arc<Leader>) -> DelegationRecaller {
-        let (leases, wanted, returned) = Default::default();
-        DelegationRecaller { leader, leases, wanted, returned }
+        let (leases, recalled, returned) = Default::default();
+        DelegationRecaller { leader, leases, recalled, returned }
     }
 
     /// The leases of clients with delegations. Those from an earlier term are forgotten when this master leads again.
@@ -44,28 +44,28 @@ impl DelegationRecaller {
 
     /// Recalls a delegation. Returns whether it was returned or revoked before `until`.
     pub async fn wait_for_return(&self, conflict: DelegationConflict, until: Instant) -> bool {
-        let is_there = || self.leader.state().delegated_to(conflict.directory) == Some(conflict.holder);
+        let is_delegated = || self.leader.state().delegated_to(conflict.directory) == Some(conflict.holder);
         loop {
             let returned = self.returned.notified();
-            if !is_there() {
+            if !is_delegated() {
                 return true;
             }
             let now = Instant::now();
             if self.leases().recall(conflict, self.leader.time_of(now)) {
-                self.wanted.notify_waiters();
+                self.recalled.notify_waiters();
             }
-            if let Some(term) = self.term_to_end(conflict.holder, now) {
+            if let Some(term) = self.term_if_expired(conflict.holder, now) {
                 self.end(conflict.holder, term).await;
             } else if now >= until {
                 return false;
             }
-            let _ = tokio::time::timeout(LOOK_AGAIN, returned).await;
+            let _ = tokio::time::timeout(RECHECK_INTERVAL, returned).await;
         }
     }
 
     /// The current term, if the holder's lease has expired. The revocation is valid only in this term: before
     /// a later one, another leader could have renewed the lease.
-    fn term_to_end(&self, holder: ClientId, now: Instant) -> Option<u64> {
+    fn term_if_expired(&self, holder: ClientId, now: Instant) -> Option<u64> {
         let term = self.leader.begin_if_new()?;
         let began = now.checked_sub(self.leader.led_for()).unwrap_or(now);
         let leases = self.leases();
@@ -106,7 +106,7 @@ impl DelegationRecaller {
         };
         let now = Instant::now();
         for holder in holders {
-            if let Some(term) = self.term_to_end(holder, now) {
+            if let Some(term) = self.term_if_expired(holder, now) {
                 self.end(holder, term).await;
             }
         }
@@ -122,8 +122,13 @@ impl DelegationRecaller {
     }
 
     /// Renews a holder's lease, and waits for a recall, at most until `until`.
-    pub async fn poll(&self, holder: ClientId, heard: Instant, until: tokio::time::Instant) -> MasterReply {
-        let poll = self.leases().on_poll(holder, self.leader.time_of(heard));
+    pub async fn poll(
+        &self,
+        holder: ClientId,
+        received: Instant,
+        until: tokio::time::Instant,
+    ) -> MasterReply {
+        let poll = self.leases().on_poll(holder, self.leader.time_of(received));
         match poll {
             Poll::Refused(why) => return MasterReply::refused(Code::Unavailable, why),
             Poll::First => {
@@ -132,9 +137,9 @@ impl DelegationRecaller {
             Poll::Renewed => {}
         }
         loop {
-            let wanted = self.wanted.notified();
+            let recalled = self.recalled.notified();
             let recalls = self.leases().recalls(holder, self.leader.time_of(Instant::now()));
-            if !recalls.is_empty() || tokio::time::timeout_at(until, wanted).await.is_err() {
+            if !recalls.is_empty() || tokio::time::timeout_at(until, recalled).await.is_err() {
                 return MasterReply::Delegation(DelegationReply::Recalls(recalls));
             }
         }

@@ -13,13 +13,13 @@ use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
 /// With more signals than this, those that nobody waits for are removed.
-const SIGNALS: usize = 1024;
+const SIGNALS_MAX: usize = 1024;
 
 /// Waiting clients and recalls, for all files.
 pub struct LockQueues {
     state: Mutex<State>,
     /// The origin of `now`.
-    born: Instant,
+    clock_origin: Instant,
 }
 
 #[derive(Default)]
@@ -42,7 +42,7 @@ impl<K> Default for Signals<K> {
 
 impl<K: Eq + Hash> Signals<K> {
     fn get(&mut self, key: K) -> Arc<Notify> {
-        if self.0.len() >= SIGNALS {
+        if self.0.len() >= SIGNALS_MAX {
             self.0.retain(|_, signal| Arc::strong_count(signal) > 1);
         }
         self.0.entry(key).or_default().clone()
@@ -65,13 +65,13 @@ pub struct QueuePlace {
 
 impl Default for LockQueues {
     fn default() -> Self {
-        LockQueues { state: Mutex::default(), born: Instant::now() }
+        LockQueues { state: Mutex::default(), clock_origin: Instant::now() }
     }
 }
 
 impl LockQueues {
     fn now(&self) -> Time {
-        Time(self.born.elapsed().as_nanos() as u64)
+        Time(self.clock_origin.elapsed().as_nanos() as u64)
     }
 
     /// Enqueues a client, or resumes its earlier place in the queue.
@@ -83,7 +83,7 @@ impl LockQueues {
 
     /// Checks whether a client can lock a range now. Recalls the range if another client holds an unused
     /// delegation of it.
-    pub fn look(&self, metadata: &Metadata, of: Lockable, wanted: &WantedRange) -> RangeState {
+    pub fn check_range(&self, metadata: &Metadata, of: Lockable, wanted: &WantedRange) -> RangeState {
         let mut state = self.state.lock();
         let found = state.queues.look(self.now(), metadata, of, wanted);
         if let RangeState::Recalled(holder) = found {
@@ -110,7 +110,7 @@ impl LockQueues {
     }
 
     /// Discards the recalls for clients that no longer hold lock delegations.
-    pub fn keep(&self, is_holder: impl Fn(ClientId) -> bool) {
+    pub fn retain_recalls(&self, is_holder: impl Fn(ClientId) -> bool) {
         self.state.lock().queues.recalls.keep(is_holder);
     }
 
@@ -118,11 +118,11 @@ impl LockQueues {
     pub async fn recalls(&self, holder: ClientId, limit: Duration) -> Vec<Lockable> {
         let recalled = self.state.lock().recalled.get(holder);
         // From here on, new recalls wake this up. Earlier ones are already in the list.
-        let told = recalled.notified();
+        let notified = recalled.notified();
         let take = || self.state.lock().queues.recalls.take(holder);
         let mut of = take();
         if of.is_empty() {
-            let _ = tokio::time::timeout(limit, told).await;
+            let _ = tokio::time::timeout(limit, notified).await;
             of = take();
         }
         of

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 /// A store that was suspected counts as healthy only after this time: a slow disk gets new work between two suspicions.
-const WELL_AFTER: Duration = Duration::from_secs(30);
+const HEALTHY_AFTER: Duration = Duration::from_secs(30);
 /// A store repeats its report of a corrupt copy every 500 ms. If it has not done so for this time, the copy was replaced.
 const CORRUPT_WITHIN: Duration = Duration::from_secs(5);
 /// Maximum number of corrupt copies that are remembered of a store.
@@ -54,15 +54,15 @@ struct Observed {
     /// When these stores last were suspected.
     last_suspected: Since<StoreId>,
     /// Masters that do not answer.
-    silent: Since<u64>,
+    silent_masters: Since<u64>,
     /// Masters whose state differs from the leader's.
-    different: Since<u64>,
+    diverged_masters: Since<u64>,
     /// By how many seconds clocks of masters are ahead of the leader's, and since when that is known.
     clocks: BTreeMap<u64, (i64, Instant)>,
     /// Masters whose disks are full.
-    full: Since<u64>,
+    full_masters: Since<u64>,
     /// Since when stores of different builds have been in service.
-    mixed: Option<Instant>,
+    mixed_builds: Option<Instant>,
     /// Since when the cluster has been low on space.
     low_space: Option<Instant>,
     /// Since when replicas have had to share racks.
@@ -99,7 +99,7 @@ impl Observations {
     /// Refreshes the observations from the current state. Every master calls this periodically.
     pub fn update(&self, leader: &Leader) {
         let masters = leader.members().map(|members| members.all).unwrap_or_default();
-        let silent = masters.iter().filter(|(_, master)| !master.live).map(|(id, _)| *id).collect();
+        let silent_masters = masters.iter().filter(|(_, master)| !master.live).map(|(id, _)| *id).collect();
         let state = leader.state();
         let down = state.all_stores().filter(|(_, store)| store.session().is_none());
         let down: BTreeSet<StoreId> = down.map(|(id, _)| id).collect();
@@ -108,10 +108,10 @@ impl Observations {
         observed.out_of_service.retain(|id| down.contains(id));
         update(&mut observed.down, down);
         observed.on_suspected(suspected, Instant::now());
-        update(&mut observed.silent, silent);
-        observed.different.retain(|id, _| masters.contains_key(id));
+        update(&mut observed.silent_masters, silent_masters);
+        observed.diverged_masters.retain(|id, _| masters.contains_key(id));
         let down = ages(&observed.down);
-        update_one(&mut observed.mixed, state.health().has_mixed_versions(&down));
+        update_one(&mut observed.mixed_builds, state.health().has_mixed_versions(&down));
         update_one(&mut observed.low_space, state.health().is_space_low());
         update_one(&mut observed.few_racks, state.health().has_few_racks());
         let view = LeaderView { masters: observed.voters(masters), ..LeaderView::default() };
@@ -158,9 +158,9 @@ impl Observations {
     pub fn on_comparison(&self, master: u64, differs: bool) {
         let mut observed = self.0.lock();
         if differs {
-            observed.different.entry(master).or_insert_with(Instant::now);
+            observed.diverged_masters.entry(master).or_insert_with(Instant::now);
         } else {
-            observed.different.remove(&master);
+            observed.diverged_masters.remove(&master);
         }
     }
 
@@ -175,7 +175,7 @@ impl Observations {
 
     /// The disks of these masters are full now.
     pub fn on_full_disks(&self, masters: BTreeSet<u64>) {
-        update(&mut self.0.lock().full, masters);
+        update(&mut self.0.lock().full_masters, masters);
     }
 
     /// The observations for a report. `live` contains the stores with a recent heartbeat, and `scrubs` the last
@@ -211,7 +211,7 @@ impl Observations {
             scrubs,
             masters: observed.voters(masters),
             repairs,
-            mixed_ms: observed.mixed.as_ref().map(ms),
+            mixed_ms: observed.mixed_builds.as_ref().map(ms),
             low_space_ms: observed.low_space.as_ref().map(ms),
             few_racks_ms: observed.few_racks.as_ref().map(ms),
             next_failure_ms: ages(&observed.next_failure),
@@ -223,10 +223,10 @@ impl Observed {
     /// The health observations for each voting master.
     fn voters(&self, masters: BTreeMap<u64, Member>) -> BTreeMap<u64, MasterView> {
         let master = |(id, member): (u64, Member)| {
-            let silent_ms = self.silent.get(&id).map(ms);
-            let differs_ms = self.different.get(&id).map(ms);
+            let silent_ms = self.silent_masters.get(&id).map(ms);
+            let differs_ms = self.diverged_masters.get(&id).map(ms);
             let clock = self.clocks.get(&id).map(|(ahead_s, since)| (*ahead_s, ms(since)));
-            let full_ms = self.full.get(&id).map(ms);
+            let full_ms = self.full_masters.get(&id).map(ms);
             (id, MasterView { addr: member.addr, silent_ms, refusal: None, differs_ms, full_ms, clock })
         };
         masters.into_iter().filter(|(_, member)| member.votes).map(master).collect()
@@ -265,7 +265,7 @@ impl Observed {
     /// These stores are suspected now.
     fn on_suspected(&mut self, stores: BTreeSet<StoreId>, now: Instant) {
         self.last_suspected.extend(stores.into_iter().map(|id| (id, now)));
-        self.last_suspected.retain(|_, last| now.duration_since(*last) < WELL_AFTER);
+        self.last_suspected.retain(|_, last| now.duration_since(*last) < HEALTHY_AFTER);
         let last = &self.last_suspected;
         self.suspected.retain(|id, _| last.contains_key(id));
         last.keys().for_each(|id| {

@@ -18,36 +18,36 @@ use std::time::Duration;
 const LOG_BYTES_MIN: u64 = 64 * 1024 * 1024;
 /// The masters of a group write their snapshots at different times: each waits longer than the one before, by
 /// this fraction (1/8).
-const STAGGER: u64 = 8;
+const STAGGER_DIVISOR: u64 = 8;
 /// Number of distinct snapshot thresholds. A master uses its id modulo this.
-const MASTERS: u64 = 4;
+const STAGGER_STEPS: u64 = 4;
 /// How often the log is checked.
 const TICK: Duration = Duration::from_millis(500);
 
 /// Writes snapshots of a master's state and purges its log, as long as Raft runs.
-pub async fn run(raft: Raft, log: LogStore, room: Arc<DiskSpace>) {
-    while round(&raft, &log, &room).await.is_ok() {
+pub async fn run(raft: Raft, log: LogStore, disk_space: Arc<DiskSpace>) {
+    while round(&raft, &log, &disk_space).await.is_ok() {
         tokio::time::sleep(TICK).await;
     }
 }
 
-async fn round(raft: &Raft, log: &LogStore, room: &DiskSpace) -> Result<(), Fatal<super::TypeConfig>> {
+async fn round(raft: &Raft, log: &LogStore, disk_space: &DiskSpace) -> Result<(), Fatal<super::TypeConfig>> {
     let (id, image, purged) = {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
         let index = |id: &Option<super::LogId>| id.map_or(0, |id| id.index);
         (metrics.id, index(&metrics.snapshot), index(&metrics.purged))
     };
-    let most = LOG_BYTES_MIN.max(room.last_image());
-    let (is_due, stays) = match room.short_for() {
+    let most = LOG_BYTES_MIN.max(disk_space.last_image());
+    let (is_due, stays) = match disk_space.short_for() {
         // On a full disk, purge as early as possible, so that old segments can be reused.
-        Some(_) => (log.before(1).is_some_and(|last| last > image), 1),
-        None => (log.bytes_after(image) >= most + most / STAGGER * (id % MASTERS), most),
+        Some(_) => (log.purge_point(1).is_some_and(|last| last > image), 1),
+        None => (log.bytes_after(image) >= most + most / STAGGER_DIVISOR * (id % STAGGER_STEPS), most),
     };
     if is_due {
         raft.trigger().snapshot().await?;
     }
-    let upto = log.before(stays).map_or(0, |last| last.min(image));
+    let upto = log.purge_point(stays).map_or(0, |last| last.min(image));
     if upto > purged {
         raft.trigger().purge_log(upto).await?;
     }

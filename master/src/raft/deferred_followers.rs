@@ -19,9 +19,9 @@ pub const DEFERRED_FOR: Duration = Duration::from_millis(4);
 /// An append with this many entries is not held back, so that a follower that is far behind catches up.
 pub const DEFERRED_ENTRIES_MAX: usize = 128;
 /// Weight of a new sample in the moving average of a follower's latency (1/8).
-const FOLLOWS: u32 = 8;
+const SMOOTHING_DIVISOR: u32 = 8;
 /// A deferred follower takes the place of a quorum follower whose latency is this many times higher.
-const FASTER: u32 = 2;
+const SWAP_FACTOR: u32 = 2;
 
 /// How fast a follower answers.
 #[derive(Clone, Copy, Debug, Default)]
@@ -31,17 +31,17 @@ struct FollowerReplies {
     connected: bool,
     mean: Duration,
     /// Appends in progress, and since when none of them was answered.
-    under_way: u32,
+    in_flight: u32,
     since: Option<Instant>,
 }
 
 impl FollowerReplies {
     /// The follower's mean latency, or the time for which a reply has been outstanding if that is longer.
-    fn slowness(&self, now: Instant) -> Duration {
-        self.mean.max(self.waits(now))
+    fn latency(&self, now: Instant) -> Duration {
+        self.mean.max(self.outstanding_for(now))
     }
 
-    fn waits(&self, now: Instant) -> Duration {
+    fn outstanding_for(&self, now: Instant) -> Duration {
         match self.connected {
             true => self.since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since)),
             false => Duration::MAX,
@@ -54,7 +54,7 @@ struct State {
     /// The followers that vote. Empty while the voters change.
     followers: BTreeSet<u64>,
     /// The followers that get entries at once. With the leader they form a majority.
-    first: BTreeSet<u64>,
+    quorum: BTreeSet<u64>,
     answers: BTreeMap<u64, FollowerReplies>,
 }
 
@@ -72,7 +72,7 @@ impl Followers {
     }
 
     /// Sets the voters. While they change there are two groups, and no follower is deferred.
-    pub fn voters(&self, own: u64, groups: &[BTreeSet<u64>]) {
+    pub fn set_voters(&self, own: u64, groups: &[BTreeSet<u64>]) {
         let mut state = self.state.lock();
         let followers = match groups {
             [group] if group.contains(&own) => group.iter().copied().filter(|id| *id != own).collect(),
@@ -80,7 +80,7 @@ impl Followers {
         };
         if state.followers != followers {
             let majority = followers.len().div_ceil(2);
-            state.first = followers.iter().copied().take(majority).collect();
+            state.quorum = followers.iter().copied().take(majority).collect();
             state.followers = followers;
         }
     }
@@ -89,7 +89,7 @@ impl Followers {
     pub fn on_connected(&self, to: u64) {
         let mut state = self.state.lock();
         let answers = state.answers.entry(to).or_default();
-        (answers.connected, answers.under_way, answers.since) = (true, 0, None);
+        (answers.connected, answers.in_flight, answers.since) = (true, 0, None);
     }
 
     /// There is no connection to a follower any more, or not yet.
@@ -100,15 +100,15 @@ impl Followers {
     /// The follower that answers fastest, and how long it takes.
     pub fn fastest(&self, now: Instant) -> Option<(u64, Duration)> {
         let state = self.state.lock();
-        let of = |id: &u64| state.answers.get(id).copied().unwrap_or_default().slowness(now);
-        state.followers.iter().map(|id| (*id, of(id))).min_by_key(|(_, slowness)| *slowness)
+        let of = |id: &u64| state.answers.get(id).copied().unwrap_or_default().latency(now);
+        state.followers.iter().map(|id| (*id, of(id))).min_by_key(|(_, latency)| *latency)
     }
 
     /// Entries were sent to a follower.
     pub fn sent(&self, to: u64, now: Instant) {
         let mut state = self.state.lock();
         let answers = state.answers.entry(to).or_default();
-        answers.under_way += 1;
+        answers.in_flight += 1;
         answers.since.get_or_insert(now);
     }
 
@@ -116,28 +116,28 @@ impl Followers {
     pub fn answered(&self, by: u64, after: Duration, now: Instant) {
         let mut state = self.state.lock();
         let answers = state.answers.entry(by).or_default();
-        answers.under_way = answers.under_way.saturating_sub(1);
-        answers.since = (answers.under_way > 0).then_some(now);
-        answers.mean = answers.mean - answers.mean / FOLLOWS + after / FOLLOWS;
+        answers.in_flight = answers.in_flight.saturating_sub(1);
+        answers.since = (answers.in_flight > 0).then_some(now);
+        answers.mean = answers.mean - answers.mean / SMOOTHING_DIVISOR + after / SMOOTHING_DIVISOR;
     }
 
     /// Whether entries for this follower may be held back.
     pub fn is_deferred(&self, follower: u64, now: Instant) -> bool {
         let mut state = self.state.lock();
-        if !state.followers.contains(&follower) || state.first.contains(&follower) {
+        if !state.followers.contains(&follower) || state.quorum.contains(&follower) {
             return false;
         }
         let of = |id: &u64| state.answers.get(id).copied().unwrap_or_default();
-        let slowest = state.first.iter().copied().max_by_key(|id| of(id).slowness(now));
+        let slowest = state.quorum.iter().copied().max_by_key(|id| of(id).latency(now));
         let slowest = slowest.expect("a majority needs at least one other follower");
-        let (needed, spare) = (of(&slowest).slowness(now), of(&follower));
+        let (needed, spare) = (of(&slowest).latency(now), of(&follower));
         // A follower that has not answered anything yet may be the slowest of all.
-        if spare.mean > Duration::ZERO && needed > spare.slowness(now).saturating_mul(FASTER) {
-            state.first.remove(&slowest);
-            state.first.insert(follower);
+        if spare.mean > Duration::ZERO && needed > spare.latency(now).saturating_mul(SWAP_FACTOR) {
+            state.quorum.remove(&slowest);
+            state.quorum.insert(follower);
             return false;
         }
-        of(&slowest).waits(now) < DEFERRED_FOR && self.own.stalled_for() < DEFERRED_FOR
+        of(&slowest).outstanding_for(now) < DEFERRED_FOR && self.own.stalled_for() < DEFERRED_FOR
     }
 }
 
@@ -152,102 +152,102 @@ mod tests {
     }
 
     /// Sets the voters. The first one is the leader, and has connections to the others.
-    fn vote(spares: &Followers, ids: &[u64]) {
-        spares.voters(ids[0], &[group(ids)]);
-        ids[1..].iter().for_each(|id| spares.on_connected(*id));
+    fn vote(followers: &Followers, ids: &[u64]) {
+        followers.set_voters(ids[0], &[group(ids)]);
+        ids[1..].iter().for_each(|id| followers.on_connected(*id));
     }
 
-    fn answers(spares: &Followers, by: u64, after: Duration, now: Instant) {
+    fn answers(followers: &Followers, by: u64, after: Duration, now: Instant) {
         for _ in 0..64 {
-            spares.sent(by, now);
-            spares.answered(by, after, now);
+            followers.sent(by, now);
+            followers.answered(by, after, now);
         }
     }
 
     #[test]
     fn followers_that_the_fastest_majority_does_not_need_are_deferred() {
-        let (spares, now) = (Followers::default(), Instant::now());
-        assert!(!spares.is_deferred(2, now), "no other follower is known");
-        vote(&spares, &[1, 2, 3]);
-        assert!(!spares.is_deferred(2, now) && spares.is_deferred(3, now));
-        answers(&spares, 2, MS, now);
-        answers(&spares, 3, MS * 3 / 4, now);
-        assert!(spares.is_deferred(3, now), "it is not much faster");
-        answers(&spares, 3, MS / 4, now);
-        assert!(!spares.is_deferred(3, now) && spares.is_deferred(2, now), "it is much faster");
-        vote(&spares, &[1, 2, 3, 4, 5]);
-        let held = [2, 3, 4, 5].into_iter().filter(|id| spares.is_deferred(*id, now)).count();
+        let (followers, now) = (Followers::default(), Instant::now());
+        assert!(!followers.is_deferred(2, now), "no other follower is known");
+        vote(&followers, &[1, 2, 3]);
+        assert!(!followers.is_deferred(2, now) && followers.is_deferred(3, now));
+        answers(&followers, 2, MS, now);
+        answers(&followers, 3, MS * 3 / 4, now);
+        assert!(followers.is_deferred(3, now), "it is not much faster");
+        answers(&followers, 3, MS / 4, now);
+        assert!(!followers.is_deferred(3, now) && followers.is_deferred(2, now), "it is much faster");
+        vote(&followers, &[1, 2, 3, 4, 5]);
+        let held = [2, 3, 4, 5].into_iter().filter(|id| followers.is_deferred(*id, now)).count();
         assert_eq!(held, 2);
-        answers(&spares, 4, MS, now);
-        answers(&spares, 5, 9 * MS, now);
-        [2, 3, 4, 5].iter().for_each(|id| _ = spares.is_deferred(*id, now));
-        assert!(spares.is_deferred(5, now), "the slowest");
+        answers(&followers, 4, MS, now);
+        answers(&followers, 5, 9 * MS, now);
+        [2, 3, 4, 5].iter().for_each(|id| _ = followers.is_deferred(*id, now));
+        assert!(followers.is_deferred(5, now), "the slowest");
     }
 
     #[test]
     fn no_follower_is_deferred_while_a_needed_one_is_late() {
-        let (spares, began) = (Followers::default(), Instant::now());
-        vote(&spares, &[1, 2, 3]);
-        answers(&spares, 2, MS, began);
-        answers(&spares, 3, 9 * MS, began);
-        spares.sent(2, began);
-        assert!(spares.is_deferred(3, began + MS));
-        assert!(!spares.is_deferred(3, began + DEFERRED_FOR), "the other is late");
-        spares.answered(2, DEFERRED_FOR, began + DEFERRED_FOR);
-        assert!(spares.is_deferred(3, began + DEFERRED_FOR), "it has answered");
-        spares.sent(2, began + DEFERRED_FOR);
-        assert!(!spares.is_deferred(3, began + DEFERRED_FOR + 30 * MS));
-        spares.answered(2, 60 * MS, began + DEFERRED_FOR + 60 * MS);
-        assert!(spares.is_deferred(2, began + DEFERRED_FOR + 60 * MS), "the other one has replaced it");
+        let (followers, began) = (Followers::default(), Instant::now());
+        vote(&followers, &[1, 2, 3]);
+        answers(&followers, 2, MS, began);
+        answers(&followers, 3, 9 * MS, began);
+        followers.sent(2, began);
+        assert!(followers.is_deferred(3, began + MS));
+        assert!(!followers.is_deferred(3, began + DEFERRED_FOR), "the other is late");
+        followers.answered(2, DEFERRED_FOR, began + DEFERRED_FOR);
+        assert!(followers.is_deferred(3, began + DEFERRED_FOR), "it has answered");
+        followers.sent(2, began + DEFERRED_FOR);
+        assert!(!followers.is_deferred(3, began + DEFERRED_FOR + 30 * MS));
+        followers.answered(2, 60 * MS, began + DEFERRED_FOR + 60 * MS);
+        assert!(followers.is_deferred(2, began + DEFERRED_FOR + 60 * MS), "the other one has replaced it");
     }
 
     #[test]
     fn no_follower_is_deferred_while_a_needed_one_has_no_connection() {
-        let (spares, now) = (Followers::default(), Instant::now());
-        spares.voters(1, &[group(&[1, 2, 3])]);
-        spares.on_connected(3);
-        assert!(!spares.is_deferred(3, now), "there is no connection to the other one");
-        assert_eq!(spares.fastest(now), Some((3, Duration::ZERO)));
-        answers(&spares, 3, MS, now);
-        assert!(!spares.is_deferred(3, now));
-        spares.on_connected(2);
-        assert!(spares.is_deferred(2, now), "the other one has replaced it");
-        answers(&spares, 2, MS, now);
-        spares.on_disconnected(3);
-        assert!(!spares.is_deferred(2, now));
-        assert_eq!(spares.fastest(now).map(|(id, _)| id), Some(2));
+        let (followers, now) = (Followers::default(), Instant::now());
+        followers.set_voters(1, &[group(&[1, 2, 3])]);
+        followers.on_connected(3);
+        assert!(!followers.is_deferred(3, now), "there is no connection to the other one");
+        assert_eq!(followers.fastest(now), Some((3, Duration::ZERO)));
+        answers(&followers, 3, MS, now);
+        assert!(!followers.is_deferred(3, now));
+        followers.on_connected(2);
+        assert!(followers.is_deferred(2, now), "the other one has replaced it");
+        answers(&followers, 2, MS, now);
+        followers.on_disconnected(3);
+        assert!(!followers.is_deferred(2, now));
+        assert_eq!(followers.fastest(now).map(|(id, _)| id), Some(2));
     }
 
     #[test]
     fn no_follower_is_deferred_while_the_leaders_own_write_is_late() {
         let own = Arc::new(DiskWatchdog::default());
-        let (spares, now) = (Followers::new(own.clone()), Instant::now());
-        vote(&spares, &[1, 2, 3]);
-        assert!(spares.is_deferred(3, now));
-        own.during(|| {
+        let (followers, now) = (Followers::new(own.clone()), Instant::now());
+        vote(&followers, &[1, 2, 3]);
+        assert!(followers.is_deferred(3, now));
+        own.measure(|| {
             std::thread::sleep(DEFERRED_FOR);
-            assert!(!spares.is_deferred(3, now));
+            assert!(!followers.is_deferred(3, now));
         });
-        assert!(spares.is_deferred(3, now));
+        assert!(followers.is_deferred(3, now));
     }
 
     #[test]
     fn appends_on_an_ended_connection_do_not_make_a_follower_late() {
-        let (spares, now) = (Followers::default(), Instant::now());
-        vote(&spares, &[1, 2, 3]);
-        spares.sent(2, now);
-        spares.on_connected(2);
-        answers(&spares, 2, MS, now);
-        assert!(spares.is_deferred(3, now + 60 * MS), "no append is in progress");
+        let (followers, now) = (Followers::default(), Instant::now());
+        vote(&followers, &[1, 2, 3]);
+        followers.sent(2, now);
+        followers.on_connected(2);
+        answers(&followers, 2, MS, now);
+        assert!(followers.is_deferred(3, now + 60 * MS), "no append is in progress");
     }
 
     #[test]
     fn no_follower_is_deferred_while_voters_change_or_all_are_needed() {
-        let (spares, now) = (Followers::default(), Instant::now());
-        vote(&spares, &[1, 2, 3, 4]);
+        let (followers, now) = (Followers::default(), Instant::now());
+        vote(&followers, &[1, 2, 3, 4]);
         let none = |groups: &[BTreeSet<u64>]| {
-            spares.voters(1, groups);
-            (1..6).all(|id| !spares.is_deferred(id, now))
+            followers.set_voters(1, groups);
+            (1..6).all(|id| !followers.is_deferred(id, now))
         };
         assert!(none(&[group(&[1, 2])]) && none(&[group(&[1])]) && none(&[]));
         assert!(none(&[group(&[1, 2, 3]), group(&[1, 2, 4])]));

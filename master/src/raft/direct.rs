@@ -15,9 +15,9 @@ pub fn open(path: &Path) -> io::Result<File> {
 
 /// A buffer that begins at a multiple of a block.
 #[derive(Default)]
-pub struct Aligned(Vec<u8>);
+pub struct AlignedBuffer(Vec<u8>);
 
-impl Aligned {
+impl AlignedBuffer {
     /// The first `len` bytes. They keep their contents until the buffer has to grow.
     pub fn first(&mut self, len: usize) -> &mut [u8] {
         self.0.resize((len + BLOCK).max(self.0.len()), 0);
@@ -28,22 +28,22 @@ impl Aligned {
 
 /// Writes a file from its beginning to its end in pieces, so that never more than one piece waits for the
 /// disk.
-pub struct Pieces {
+pub struct DirectWriter {
     file: File,
-    buffer: Aligned,
+    buffer: AlignedBuffer,
     /// Bytes in the buffer that are not written yet.
     waiting: usize,
     /// The file offset of the buffered bytes.
     offset: u64,
 }
 
-impl Pieces {
+impl DirectWriter {
     /// Length of a piece in bytes.
     const BYTES: usize = 1024 * 1024;
 
     /// Overwrites a file that `open` has opened.
-    pub fn over(file: File) -> Pieces {
-        Pieces { file, buffer: Aligned::default(), waiting: 0, offset: 0 }
+    pub fn over(file: File) -> DirectWriter {
+        DirectWriter { file, buffer: AlignedBuffer::default(), waiting: 0, offset: 0 }
     }
 
     /// Writes the rest, ends the file there, and makes it durable. Returns its length in bytes.
@@ -58,7 +58,7 @@ impl Pieces {
     }
 }
 
-impl Write for Pieces {
+impl Write for DirectWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let taken = bytes.len().min(Self::BYTES - self.waiting);
         let buffer = self.buffer.first(Self::BYTES);

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 /// Minimum space that is reserved for an image, in bytes.
 const IMAGE_BYTES_MIN: u64 = 16 * 1024 * 1024;
 /// The next image may be larger than the last one by this fraction (1/2).
-const GROWTH_PARTS: u64 = 2;
+const GROWTH_DIVISOR: u64 = 2;
 
 /// Tracks disk space for the Raft log and snapshots.
 #[derive(Debug, Default)]
@@ -40,9 +40,10 @@ impl DiskSpace {
     /// Reserves space for a Raft snapshot in `dir`, which is created if necessary.
     pub fn open(dir: &Path) -> io::Result<Arc<DiskSpace>> {
         std::fs::create_dir_all(dir)?;
-        let room = DiskSpace { dir: dir.into(), log_left: u64::MAX.into(), ..DiskSpace::default() };
-        room.reserve_for_next_image(std::fs::metadata(room.image_path()).map_or(0, |file| file.len()));
-        Ok(Arc::new(room))
+        let disk_space = DiskSpace { dir: dir.into(), log_left: u64::MAX.into(), ..DiskSpace::default() };
+        disk_space
+            .reserve_for_next_image(std::fs::metadata(disk_space.image_path()).map_or(0, |file| file.len()));
+        Ok(Arc::new(disk_space))
     }
 
     pub fn dir(&self) -> &Path {
@@ -67,7 +68,7 @@ impl DiskSpace {
     ///
     /// # Errors
     /// The disk is full, or its free space is unknown.
-    pub fn has(&self, bytes: u64) -> io::Result<()> {
+    pub fn ensure_free(&self, bytes: u64) -> io::Result<()> {
         let disk = rustix::fs::statvfs(&self.dir)?;
         match disk.f_bavail.saturating_mul(disk.f_frsize) >= bytes {
             true => Ok(()),
@@ -75,7 +76,7 @@ impl DiskSpace {
         }
     }
 
-    fn settle(&self) {
+    fn update_shortage(&self) {
         let is_short =
             self.log_is_short.load(Ordering::Relaxed) || self.image_is_short.load(Ordering::Relaxed);
         let mut since = self.since.lock();
@@ -93,9 +94,9 @@ impl DiskSpace {
     }
 
     /// Records whether the log has no next segment, although the current one is half full.
-    pub fn log_is_short(&self, is_short: bool) {
+    pub fn set_log_short(&self, is_short: bool) {
         self.log_is_short.store(is_short, Ordering::Relaxed);
-        self.settle();
+        self.update_shortage();
     }
 
     /// Whether the log has no next segment, although the current one is half full.
@@ -118,7 +119,7 @@ impl DiskSpace {
 
     /// Whether there is too little space, or will be soon: the disk has none for the segment after the next one.
     pub fn is_short(&self) -> bool {
-        self.short_for().is_some() || self.has(SEGMENT_BYTES).is_err()
+        self.short_for().is_some() || self.ensure_free(SEGMENT_BYTES).is_err()
     }
 
     /// The lock to hold while writing an image.
@@ -127,17 +128,17 @@ impl DiskSpace {
     }
 
     /// Records that there was no space for an image.
-    pub fn image_is_short(&self) {
+    pub fn set_image_short(&self) {
         self.image_is_short.store(true, Ordering::Relaxed);
-        self.settle();
+        self.update_shortage();
     }
 
     /// An image of `last` bytes was written: reserves space for the next one.
     pub fn reserve_for_next_image(&self, last: u64) {
-        let bytes = IMAGE_BYTES_MIN.max(last + last / GROWTH_PARTS);
+        let bytes = IMAGE_BYTES_MIN.max(last + last / GROWTH_DIVISOR);
         self.last_bytes.store(last, Ordering::Relaxed);
         self.next_bytes.store(bytes, Ordering::Relaxed);
-        self.take();
+        self.reserve();
     }
 
     /// Length of the last image in bytes; 0 if there is none.
@@ -145,23 +146,23 @@ impl DiskSpace {
         self.last_bytes.load(Ordering::Relaxed)
     }
 
-    fn take(&self) {
+    fn reserve(&self) {
         let bytes = self.next_bytes.load(Ordering::Relaxed);
         let taken = direct::open(&self.temporary_image_path()).and_then(|file| {
-            self.has(bytes.saturating_sub(file.metadata()?.len()))?;
+            self.ensure_free(bytes.saturating_sub(file.metadata()?.len()))?;
             Ok(rustix::fs::fallocate(file, FallocateFlags::empty(), 0, bytes)?)
         });
         // If the file system cannot reserve space, there is nothing else to try.
         self.image_is_short.store(taken.is_err_and(|error| is_full(&error)), Ordering::Relaxed);
-        self.settle();
+        self.update_shortage();
     }
 
     /// Tries again to reserve space for an image, if there was none.
-    pub fn take_again(&self) {
+    pub fn retry_reservation(&self) {
         if self.image_is_short.load(Ordering::Relaxed)
             && let Some(_alone) = self.writing.try_lock()
         {
-            self.take();
+            self.reserve();
         }
     }
 }

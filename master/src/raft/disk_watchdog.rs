@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-const TOO_LONG: Duration = Duration::from_millis(DISK_HUNG_MS);
+const STALL_THRESHOLD: Duration = Duration::from_millis(DISK_HUNG_MS);
 
 /// Times the disk operations of the Raft log.
 #[derive(Debug)]
@@ -37,10 +37,10 @@ impl Default for DiskWatchdog {
 impl DiskWatchdog {
     /// Starts a thread that logs when the disk of `dir` hangs. The thread ends when the watchdog is dropped.
     pub fn watch(dir: &Path) -> std::io::Result<Arc<DiskWatchdog>> {
-        let hung = Arc::new(DiskWatchdog::default());
-        let (watched, dir) = (Arc::downgrade(&hung), dir.to_owned());
-        std::thread::Builder::new().name("raft-disk".into()).spawn(move || look(&watched, &dir))?;
-        Ok(hung)
+        let watchdog = Arc::new(DiskWatchdog::default());
+        let (watched, dir) = (Arc::downgrade(&watchdog), dir.to_owned());
+        std::thread::Builder::new().name("raft-disk".into()).spawn(move || log_stalls(&watched, &dir))?;
+        Ok(watchdog)
     }
 
     fn now(&self) -> u64 {
@@ -48,7 +48,7 @@ impl DiskWatchdog {
     }
 
     /// Runs an operation that waits for the disk.
-    pub fn during<T>(&self, write: impl FnOnce() -> T) -> T {
+    pub fn measure<T>(&self, write: impl FnOnce() -> T) -> T {
         self.began.store(self.now(), Ordering::Relaxed);
         let began = Instant::now();
         let done = write();
@@ -66,19 +66,19 @@ impl DiskWatchdog {
     }
 }
 
-fn look(watched: &Weak<DiskWatchdog>, dir: &Path) {
-    let mut said = false;
+fn log_stalls(watched: &Weak<DiskWatchdog>, dir: &Path) {
+    let mut has_warned = false;
     loop {
         std::thread::sleep(Duration::from_millis(DISK_HUNG_MS / 2));
-        let Some(hung) = watched.upgrade() else { return };
-        match hung.stalled_for() {
-            since if since >= TOO_LONG && !said => {
+        let Some(watchdog) = watched.upgrade() else { return };
+        match watchdog.stalled_for() {
+            since if since >= STALL_THRESHOLD && !has_warned => {
                 tracing::warn!(?since, ?dir, "the disk of the Raft log completes no writes; check it");
-                said = true;
+                has_warned = true;
             }
-            since if since < TOO_LONG && said => {
+            since if since < STALL_THRESHOLD && has_warned => {
                 tracing::info!(?dir, "the disk of the Raft log completes writes again");
-                said = false;
+                has_warned = false;
             }
             _ => {}
         }
@@ -91,14 +91,14 @@ mod tests {
 
     #[test]
     fn only_an_operation_in_progress_is_measured() {
-        let (hung, pause) = (DiskWatchdog::default(), Duration::from_millis(20));
+        let (watchdog, pause) = (DiskWatchdog::default(), Duration::from_millis(20));
         std::thread::sleep(pause);
-        assert_eq!(hung.stalled_for(), Duration::ZERO, "no operation is in progress");
-        hung.during(|| {
-            let began = hung.stalled_for();
+        assert_eq!(watchdog.stalled_for(), Duration::ZERO, "no operation is in progress");
+        watchdog.measure(|| {
+            let began = watchdog.stalled_for();
             std::thread::sleep(pause);
-            assert!(hung.stalled_for() >= began + pause - Duration::from_millis(1));
+            assert!(watchdog.stalled_for() >= began + pause - Duration::from_millis(1));
         });
-        assert_eq!(hung.stalled_for(), Duration::ZERO);
+        assert_eq!(watchdog.stalled_for(), Duration::ZERO);
     }
 }

@@ -36,6 +36,6 @@ fn rank(raft: &Raft, vote: &Vote) -> Option<u32> {
     let metrics = metrics.borrow_watched();
     let follows = metrics.state == ServerState::Follower && metrics.vote == *vote;
     let leader = *vote.leader_id.node_id();
-    let mut heirs = metrics.membership_config.membership().voter_ids().filter(|id| *id != leader);
-    heirs.position(|id| id == metrics.id).filter(|_| follows).map(|rank| rank as u32)
+    let mut successors = metrics.membership_config.membership().voter_ids().filter(|id| *id != leader);
+    successors.position(|id| id == metrics.id).filter(|_| follows).map(|rank| rank as u32)
 }

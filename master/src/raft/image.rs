@@ -6,9 +6,9 @@
 //! description, and the last one is empty. The file exists completely or not at all: it is written to a
 //! temporary file, synced, and renamed.
 
-use super::direct::{self, Pieces};
+use super::direct::{self, DirectWriter};
 use super::disk_space::DiskSpace;
-use super::segment::REPLACE;
+use super::segment::REPLACE_ADVICE;
 use super::{Snapshot, SnapshotMeta, from_bytes, to_bytes};
 use common::checksum::crc32c;
 use master_core::Metadata;
@@ -33,7 +33,7 @@ const INCOMING: &str = "incoming-";
 pub struct Image {
     file: Arc<File>,
     /// The temporary file of a received image that is not installed yet.
-    aside: Option<TemporaryFile>,
+    temporary: Option<TemporaryFile>,
 }
 
 /// The contents of an image: its description, with the position in the log, and the state.
@@ -53,20 +53,21 @@ impl Drop for TemporaryFile {
 impl Image {
     /// The parts of the image. The first one is the description.
     pub fn parts(&self) -> io::Result<Parts> {
-        let mut file = io::BufReader::with_capacity(READ_BYTES, From { file: self.file.clone(), at: 0 });
+        let mut file =
+            io::BufReader::with_capacity(READ_BYTES, PositionalReader { file: self.file.clone(), at: 0 });
         let mut magic = [0; MAGIC.len()];
         fill(&mut file, &mut magic)?;
         match magic == *MAGIC {
             true => Ok(Parts { file, file_len: self.file.metadata()?.len(), ended: false }),
-            false => Err(bad("it is no image, or of another version of Cairn")),
+            false => Err(corrupt("it is no image, or of another version of Cairn")),
         }
     }
 
     /// Decodes the description and the state.
     fn decode(&self) -> io::Result<Content> {
         let mut parts = self.parts()?;
-        let meta = parts.next().transpose()?.ok_or_else(|| bad("it is empty"))?;
-        let meta = from_bytes(&meta).ok_or_else(|| bad("its description cannot be decoded"))?;
+        let meta = parts.next().transpose()?.ok_or_else(|| corrupt("it is empty"))?;
+        let meta = from_bytes(&meta).ok_or_else(|| corrupt("its description cannot be decoded"))?;
         let mut failed = None;
         let whole = parts.map_while(|part| part.map_err(|error| failed = Some(error)).ok());
         let state = Metadata::decode(whole);
@@ -80,31 +81,31 @@ impl Image {
 /// The contents of the image of a master that is not running; `None` if it has none.
 pub fn read(dir: &Path) -> io::Result<Option<Content>> {
     match File::open(DiskSpace::image_path_in(dir)) {
-        Ok(file) => Image { file: Arc::new(file), aside: None }.decode().map(Some),
+        Ok(file) => Image { file: Arc::new(file), temporary: None }.decode().map(Some),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
     }
 }
 
-fn bad(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("{what}; {REPLACE}"))
+fn corrupt(what: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("{what}; {REPLACE_ADVICE}"))
 }
 
 /// Fills a buffer from an image, which must have that many bytes left.
 fn fill(file: &mut impl Read, buffer: &mut [u8]) -> io::Result<()> {
     file.read_exact(buffer).map_err(|error| match error.kind() {
-        io::ErrorKind::UnexpectedEof => bad("it is incomplete"),
+        io::ErrorKind::UnexpectedEof => corrupt("it is incomplete"),
         _ => error,
     })
 }
 
 /// Reads a file without moving its cursor, since others may read it, too.
-struct From {
+struct PositionalReader {
     file: Arc<File>,
     at: u64,
 }
 
-impl Read for From {
+impl Read for PositionalReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.file.read_at(buffer, self.at)?;
         self.at += read as u64;
@@ -114,7 +115,7 @@ impl Read for From {
 
 /// The parts of an image, in order. An error ends them.
 pub struct Parts {
-    file: io::BufReader<From>,
+    file: io::BufReader<PositionalReader>,
     file_len: u64,
     ended: bool,
 }
@@ -127,13 +128,13 @@ impl Parts {
         let crc = u32::from_le_bytes(head[4..].try_into().expect("4 bytes"));
         // Earlier builds have saved parts of any length, so only the size of the file limits a damaged one.
         if u64::from(len) > self.file_len {
-            return Err(bad("a part is too long"));
+            return Err(corrupt("a part is too long"));
         }
         let mut part = vec![0; len as usize];
         fill(&mut self.file, &mut part)?;
         match crc32c(&part) == crc {
             true => Ok(part),
-            false => Err(bad("a part does not match its checksum")),
+            false => Err(corrupt("a part does not match its checksum")),
         }
     }
 }
@@ -151,14 +152,14 @@ impl Iterator for Parts {
     }
 }
 
-fn begin(file: File, meta: &SnapshotMeta) -> io::Result<Pieces> {
-    let mut out = Pieces::over(file);
+fn begin(file: File, meta: &SnapshotMeta) -> io::Result<DirectWriter> {
+    let mut out = DirectWriter::over(file);
     out.write_all(MAGIC)?;
     write_part(&mut out, &to_bytes(meta))?;
     Ok(out)
 }
 
-fn write_part(out: &mut Pieces, part: &[u8]) -> io::Result<()> {
+fn write_part(out: &mut DirectWriter, part: &[u8]) -> io::Result<()> {
     out.write_all(&(part.len() as u32).to_le_bytes())?;
     out.write_all(&crc32c(part).to_le_bytes())?;
     out.write_all(part)
@@ -166,7 +167,7 @@ fn write_part(out: &mut Pieces, part: &[u8]) -> io::Result<()> {
 
 /// The current image of a master, and those that are being received or written.
 pub struct Images {
-    room: Arc<DiskSpace>,
+    disk_space: Arc<DiskSpace>,
     current: Mutex<Option<Snapshot>>,
     /// When the current image was written.
     written: Mutex<Option<SystemTime>>,
@@ -175,21 +176,21 @@ pub struct Images {
 }
 
 impl Images {
-    /// Opens the images in the directory of `room`, and decodes the current one, if there is one.
-    pub fn open(room: Arc<DiskSpace>) -> anyhow::Result<(Arc<Images>, Option<Content>)> {
-        for entry in std::fs::read_dir(room.dir())? {
+    /// Opens the images in the directory of `disk_space`, and decodes the current one, if there is one.
+    pub fn open(disk_space: Arc<DiskSpace>) -> anyhow::Result<(Arc<Images>, Option<Content>)> {
+        for entry in std::fs::read_dir(disk_space.dir())? {
             let entry = entry?;
             if entry.file_name().to_string_lossy().starts_with(INCOMING) {
                 std::fs::remove_file(entry.path())?;
             }
         }
         let (current, written) = (Mutex::default(), Mutex::default());
-        let images = Images { room, current, written, next: AtomicU64::new(0) };
-        let path = images.room.image_path();
+        let images = Images { disk_space, current, written, next: AtomicU64::new(0) };
+        let path = images.disk_space.image_path();
         let held = match File::open(&path) {
             Ok(file) => {
                 let written = file.metadata()?.modified()?;
-                let image = Image { file: Arc::new(file), aside: None };
+                let image = Image { file: Arc::new(file), temporary: None };
                 let decoded = image.decode();
                 let (meta, state) = decoded.map_err(|e| anyhow::anyhow!("image {}: {e}", path.display()))?;
                 images.set(&meta, image);
@@ -221,41 +222,41 @@ impl Images {
     /// Writes an image of a state. It becomes the current one, unless a later one was installed meanwhile.
     /// Returns the current one. Takes as long as the disk needs.
     pub fn make(&self, meta: &SnapshotMeta, state: &Metadata) -> io::Result<Snapshot> {
-        let alone = self.room.writing();
-        let mut out = begin(direct::open(&self.room.temporary_image_path())?, meta)?;
+        let alone = self.disk_space.writing();
+        let mut out = begin(direct::open(&self.disk_space.temporary_image_path())?, meta)?;
         state.encode(|part| write_part(&mut out, &part))?;
         write_part(&mut out, &[])?;
         let len = out.end()?;
         if let Some(later) = self.current().filter(|current| current.meta.last_log_id > meta.last_log_id) {
-            self.room.reserve_for_next_image(later.snapshot.file.metadata()?.len());
+            self.disk_space.reserve_for_next_image(later.snapshot.file.metadata()?.len());
             return Ok(later);
         }
-        let aside = self.room.temporary_image_path();
-        let image = Image { file: Arc::new(File::open(&aside)?), aside: None };
-        self.rename(&aside)?;
+        let temporary = self.disk_space.temporary_image_path();
+        let image = Image { file: Arc::new(File::open(&temporary)?), temporary: None };
+        self.rename(&temporary)?;
         let made = self.set(meta, image);
-        self.room.reserve_for_next_image(len);
+        self.disk_space.reserve_for_next_image(len);
         drop(alone);
         Ok(made)
     }
 
     fn rename(&self, from: &Path) -> io::Result<()> {
-        std::fs::rename(from, self.room.image_path())?;
-        File::open(self.room.dir())?.sync_all()
+        std::fs::rename(from, self.disk_space.image_path())?;
+        File::open(self.disk_space.dir())?.sync_all()
     }
 
     /// Begins to receive an image from another master.
     pub fn receive(&self, meta: &SnapshotMeta) -> io::Result<Incoming> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
-        let path = self.room.dir().join(format!("{INCOMING}{number}"));
-        let (file, aside) = (direct::open(&path)?, TemporaryFile(path));
-        Ok(Incoming { out: begin(file, meta)?, aside })
+        let path = self.disk_space.dir().join(format!("{INCOMING}{number}"));
+        let (file, temporary) = (direct::open(&path)?, TemporaryFile(path));
+        Ok(Incoming { out: begin(file, meta)?, temporary })
     }
 
     /// Makes an image the current one, and returns its state. One that was not received here is copied first.
     pub fn install(&self, meta: &SnapshotMeta, image: &Image) -> io::Result<Metadata> {
         let copied;
-        let image = match &image.aside {
+        let image = match &image.temporary {
             Some(_) => image,
             None => {
                 let mut copy = self.receive(meta)?;
@@ -267,12 +268,12 @@ impl Images {
             }
         };
         let (_, state) = image.decode()?;
-        let alone = self.room.writing();
-        let aside = image.aside.as_ref().expect("a received image has a temporary file");
-        self.rename(&aside.0)?;
+        let alone = self.disk_space.writing();
+        let temporary = image.temporary.as_ref().expect("a received image has a temporary file");
+        self.rename(&temporary.0)?;
         let len = image.file.metadata()?.len();
-        self.set(meta, Image { file: image.file.clone(), aside: None });
-        self.room.reserve_for_next_image(len);
+        self.set(meta, Image { file: image.file.clone(), temporary: None });
+        self.disk_space.reserve_for_next_image(len);
         drop(alone);
         Ok(state)
     }
@@ -280,8 +281,8 @@ impl Images {
 
 /// An image that is being received.
 pub struct Incoming {
-    out: Pieces,
-    aside: TemporaryFile,
+    out: DirectWriter,
+    temporary: TemporaryFile,
 }
 
 impl Incoming {
@@ -293,6 +294,6 @@ impl Incoming {
     pub fn end(mut self) -> io::Result<Image> {
         write_part(&mut self.out, &[])?;
         self.out.end()?;
-        Ok(Image { file: Arc::new(File::open(&self.aside.0)?), aside: Some(self.aside) })
+        Ok(Image { file: Arc::new(File::open(&self.temporary.0)?), temporary: Some(self.temporary) })
     }
 }

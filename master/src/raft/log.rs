@@ -11,13 +11,13 @@
 //! nothing is queued, the follower writes them on the thread that received them, which saves switching to the
 //! writer's thread and back. A leader sends the entries to its followers meanwhile.
 
-use super::direct::{Aligned, BLOCK};
+use super::direct::{AlignedBuffer, BLOCK};
 use super::disk_space::DiskSpace;
 use super::disk_watchdog::DiskWatchdog;
-use super::log_cache::{LogCache, Place, SEGMENTS_IN_MEMORY, take};
+use super::log_cache::{Location, LogCache, SEGMENTS_IN_MEMORY, take};
 use super::segment::{
-    COMMITTED, ENTRY, HEADER_BYTES, MAGIC_V1, PURGE, REPLACE, SEGMENT_BYTES, TRUNCATE, VOTE, What, damaged,
-    open_segment, push_record, put_batch, replay,
+    COMMITTED, ENTRY, HEADER_BYTES, MAGIC_V1, PURGE, REPLACE_ADVICE, ReplayMode, SEGMENT_BYTES, TRUNCATE,
+    VOTE, damaged, open_segment, push_record, put_batch, replay,
 };
 use super::segment_pool::SegmentPool;
 use super::{LogId, RaftEntry, TypeConfig, Vote, segment, to_bytes};
@@ -38,20 +38,20 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
 
 /// A batch takes no further records when it has this many bytes.
-const GROUP_BYTES: usize = 1024 * 1024;
+const BATCH_BYTES: usize = 1024 * 1024;
 /// Maximum bytes of entries that one read returns.
 const READ_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// Capacity of the writer thread's queue.
-const QUEUE: usize = 4096;
+const QUEUE_CAPACITY: usize = 4096;
 
-enum Done {
+enum Completion {
     Flushed(IOFlushed<TypeConfig>),
-    Told(tokio::sync::oneshot::Sender<io::Result<()>>),
+    Channel(tokio::sync::oneshot::Sender<io::Result<()>>),
     /// No notification: a later request of the same call fails if this one does, and reports that.
-    Later,
+    WithLaterRequest,
 }
 
-struct Request {
+struct WriteRequest {
     /// Records, each with its tag and bytes.
     records: Vec<(u8, Vec<u8>)>,
     /// The indexes of the log entries in `records`.
@@ -60,7 +60,7 @@ struct Request {
     truncated: Option<u64>,
     /// Entries up to this index are purged.
     purge: u64,
-    done: Done,
+    done: Completion,
 }
 
 /// The log. Clones share it.
@@ -70,9 +70,9 @@ pub struct LogStore {
     id: u64,
     dir: PathBuf,
     /// The segment that was last read for old entries.
-    read: Option<Read>,
+    read: Option<LoadedSegment>,
     cache: Arc<Mutex<LogCache>>,
-    queue: mpsc::SyncSender<Request>,
+    queue: mpsc::SyncSender<WriteRequest>,
     /// Requests that are queued or being written.
     queued: Arc<AtomicUsize>,
     writer: Arc<Mutex<Writer>>,
@@ -86,7 +86,7 @@ struct Segment {
 }
 
 /// The sequence number and entries of an old segment that was read from disk.
-type Read = (u64, Arc<BTreeMap<u64, (RaftEntry, usize)>>);
+type LoadedSegment = (u64, Arc<BTreeMap<u64, (RaftEntry, usize)>>);
 
 struct Writer {
     dir: PathBuf,
@@ -94,7 +94,7 @@ struct Writer {
     /// The last segment, to which batches are written.
     segment: Option<Segment>,
     offset: u64,
-    group: u64,
+    next_batch: u64,
     purged: u64,
     /// The last index of the log.
     end: u64,
@@ -103,61 +103,61 @@ struct Writer {
     segment_pool: Arc<SegmentPool>,
     failed: Option<String>,
     watchdog: Arc<DiskWatchdog>,
-    room: Arc<DiskSpace>,
-    buffer: Aligned,
+    disk_space: Arc<DiskSpace>,
+    buffer: AlignedBuffer,
 }
 
 impl LogStore {
     /// Opens the log of a master in a directory, or creates it.
-    pub fn open(dir: &Path, id: u64, room: Arc<DiskSpace>) -> anyhow::Result<LogStore> {
+    pub fn open(dir: &Path, id: u64, disk_space: Arc<DiskSpace>) -> anyhow::Result<LogStore> {
         std::fs::create_dir_all(dir)?;
         if let Err(error) = common_net::disk::overwrite_in_place(dir) {
             tracing::warn!(%error, path = %dir.display(), "metadata changes will be slow");
         }
         let (found, others) = segments_in(dir)?;
         others.into_iter().try_for_each(std::fs::remove_file)?;
-        let Replayed { mirror, group, offset } = match replay_all(&found, Keep::Last)? {
-            few if few.mirror.has_what_is_needed() => few,
+        let Replayed { cache, next_batch, offset } = match replay_all(&found, KeepInMemory::Last)? {
+            few if few.cache.has_uncommitted_tail() => few,
             // Entries before the last segments are not committed yet, so they have to be in memory as well.
-            _ => replay_all(&found, Keep::Needed)?,
+            _ => replay_all(&found, KeepInMemory::Needed)?,
         };
         let open = |(sequence, path): &(u64, PathBuf)| {
             open_segment(path).map(|file| Segment { sequence: *sequence, file })
         };
         let segment = found.last().map(open).transpose()?;
-        let purged = mirror.purged.map_or(0, |id| id.index);
-        let committed = mirror.committed;
-        let end = mirror.state().last_log_id.map_or(0, |id| id.index);
-        let mirror = Arc::new(Mutex::new(mirror));
-        let (queue, requests) = mpsc::sync_channel(QUEUE);
+        let purged = cache.purged.map_or(0, |id| id.index);
+        let committed = cache.committed;
+        let end = cache.state().last_log_id.map_or(0, |id| id.index);
+        let cache = Arc::new(Mutex::new(cache));
+        let (queue, requests) = mpsc::sync_channel(QUEUE_CAPACITY);
         let watchdog = DiskWatchdog::watch(dir)?;
-        let stock = SegmentPool::open(dir, room.clone())?;
+        let pool = SegmentPool::open(dir, disk_space.clone())?;
         let writer = Writer {
             dir: dir.into(),
-            cache: mirror.clone(),
+            cache: cache.clone(),
             segment,
             offset,
-            group,
+            next_batch,
             purged,
             end,
             committed,
-            segment_pool: stock.clone(),
+            segment_pool: pool.clone(),
             failed: None,
             watchdog: watchdog.clone(),
-            room,
-            buffer: Aligned::default(),
+            disk_space,
+            buffer: AlignedBuffer::default(),
         };
         let (writer, queued) = (Arc::new(Mutex::new(writer)), Arc::new(AtomicUsize::new(0)));
         let log = LogStore {
             id,
             dir: dir.into(),
             read: None,
-            cache: mirror,
+            cache,
             queue,
             queued: queued.clone(),
             writer: writer.clone(),
             watchdog,
-            segment_pool: stock,
+            segment_pool: pool,
         };
         std::thread::Builder::new()
             .name("raft-log".into())
@@ -165,13 +165,13 @@ impl LogStore {
         Ok(log)
     }
 
-    fn send(&self, request: Request) -> io::Result<()> {
+    fn send(&self, request: WriteRequest) -> io::Result<()> {
         self.queued.fetch_add(1, Ordering::AcqRel);
         self.queue.send(request).map_err(|_| io::Error::other("the log's writer has ended"))
     }
 
     /// Writes entries on this thread if this master is a follower and nothing is queued before them.
-    fn send_entries(&self, request: Request) -> io::Result<()> {
+    fn send_entries(&self, request: WriteRequest) -> io::Result<()> {
         let vote = self.cache.lock().vote;
         let follows = vote.is_some_and(|vote| *vote.leader_id.node_id() != self.id);
         if !follows || self.queued.load(Ordering::Acquire) > 0 {
@@ -179,31 +179,43 @@ impl LogStore {
         }
         let mut writer = self.writer.lock();
         let batch = vec![request];
-        let result = writer.perform(&batch);
+        let result = writer.persist(&batch);
         drop(writer);
-        tell(batch, &result);
+        notify_waiters(batch, &result);
         Ok(())
     }
 
-    async fn durably(&self, tag: u8, bytes: Vec<u8>, truncated: Option<u64>, purge: u64) -> io::Result<()> {
-        let (tell, told) = tokio::sync::oneshot::channel();
+    async fn write_record(
+        &self,
+        tag: u8,
+        bytes: Vec<u8>,
+        truncated: Option<u64>,
+        purge: u64,
+    ) -> io::Result<()> {
+        let (sender, receiver) = tokio::sync::oneshot::channel();
         let records = vec![(tag, bytes)];
-        self.send(Request { records, entries: None, truncated, purge, done: Done::Told(tell) })?;
-        told.await.map_err(io::Error::other)?
+        self.send(WriteRequest {
+            records,
+            entries: None,
+            truncated,
+            purge,
+            done: Completion::Channel(sender),
+        })?;
+        receiver.await.map_err(io::Error::other)?
     }
 
     /// Some of the entries in `[start, end)`, from the first existing one on, up to `bytes_max`.
-    async fn some_entries(&mut self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<RaftEntry>> {
+    async fn read_entries(&mut self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<RaftEntry>> {
         loop {
             let (sequence, start, until) = {
-                let mirror = self.cache.lock();
-                let start = start.max(mirror.purged.map_or(0, |id| id.index + 1));
-                match mirror.place(start) {
-                    Place::Memory => {
+                let cache = self.cache.lock();
+                let start = start.max(cache.purged.map_or(0, |id| id.index + 1));
+                match cache.locate(start) {
+                    Location::Memory => {
                         self.read = None;
-                        return Ok(mirror.in_memory(start, end, bytes_max));
+                        return Ok(cache.in_memory(start, end, bytes_max));
                     }
-                    Place::Segment { sequence, until } => (sequence, start, until),
+                    Location::Segment { sequence, until } => (sequence, start, until),
                 }
             };
             let entries = match &self.read {
@@ -214,7 +226,7 @@ impl LogStore {
                     let entries = match read.map_err(io::Error::other)? {
                         Ok(entries) => Arc::new(entries),
                         // The entry was purged meanwhile, and its segment reused.
-                        Err(_) if !self.holds(start) => continue,
+                        Err(_) if !self.is_retained(start) => continue,
                         Err(error) => return Err(error),
                     };
                     self.read = Some((sequence, entries.clone()));
@@ -226,7 +238,7 @@ impl LogStore {
                 return Ok(taken);
             }
             self.read = None;
-            if self.holds(start) {
+            if self.is_retained(start) {
                 return Err(io::Error::other(format!(
                     "entry {start} is not in segment {sequence} of the Raft log"
                 )));
@@ -237,11 +249,11 @@ impl LogStore {
     /// Whether this log lacks `entry`, or has a different one at its index. `false` for a purged index, where
     /// that is unknown.
     pub async fn lacks(&self, entry: LogEntry) -> io::Result<bool> {
-        let found = self.clone().some_entries(entry.index, entry.index + 1, usize::MAX).await?;
+        let found = self.clone().read_entries(entry.index, entry.index + 1, usize::MAX).await?;
         Ok(match found.first().map(|found| &found.payload) {
             Some(EntryPayload::Normal(found)) => found.0.salt != entry.salt,
             Some(_) => true,
-            None => self.holds(entry.index),
+            None => self.is_retained(entry.index),
         })
     }
 
@@ -251,7 +263,7 @@ impl LogStore {
     }
 
     /// Whether an entry is not purged.
-    fn holds(&self, index: u64) -> bool {
+    fn is_retained(&self, index: u64) -> bool {
         self.cache.lock().purged.is_none_or(|id| id.index < index)
     }
 
@@ -261,8 +273,8 @@ impl LogStore {
     }
 
     /// The last entry that is followed by at least this many bytes of the log, counted in whole segments.
-    pub fn before(&self, bytes: u64) -> Option<u64> {
-        self.cache.lock().before(bytes)
+    pub fn purge_point(&self, bytes: u64) -> Option<u64> {
+        self.cache.lock().purge_point(bytes)
     }
 
     /// Prepares a segment after there was no space for one. Waits for the disk.
@@ -280,21 +292,21 @@ impl LogStore {
     /// # Errors
     /// Something is missing that this master has confirmed to others.
     pub fn ensure_continues(&self, image: Option<LogId>) -> anyhow::Result<()> {
-        let mirror = self.cache.lock();
+        let cache = self.cache.lock();
         let after = |id: Option<LogId>| id.map_or(0, |id| id.index + 1);
         let dir = self.dir.display();
-        if image.is_some() && mirror.vote.is_none() && mirror.state().last_log_id.is_none() {
-            anyhow::bail!("{dir}: the Raft log is missing, but there is a Raft snapshot; {REPLACE}");
+        if image.is_some() && cache.vote.is_none() && cache.state().last_log_id.is_none() {
+            anyhow::bail!("{dir}: the Raft log is missing, but there is a Raft snapshot; {REPLACE_ADVICE}");
         }
-        if after(mirror.purged) > after(image) {
-            let (begin, end) = (after(mirror.purged), after(image));
+        if after(cache.purged) > after(image) {
+            let (begin, end) = (after(cache.purged), after(image));
             anyhow::bail!(
-                "{dir}: the Raft log begins with entry {begin}, and the Raft snapshot ends before entry {end}; {REPLACE}"
+                "{dir}: the Raft log begins with entry {begin}, and the Raft snapshot ends before entry {end}; {REPLACE_ADVICE}"
             );
         }
-        match mirror.first().filter(|first| *first > after(mirror.purged.max(image))) {
+        match cache.first().filter(|first| *first > after(cache.purged.max(image))) {
             Some(first) => {
-                anyhow::bail!("{dir}: the Raft log lacks the segment before entry {first}; {REPLACE}")
+                anyhow::bail!("{dir}: the Raft log lacks the segment before entry {first}; {REPLACE_ADVICE}")
             }
             None => Ok(()),
         }
@@ -303,16 +315,16 @@ impl LogStore {
     /// Whether the master has never voted nor received anything. One that was killed while it founded a
     /// cluster is not new: it has the first entry, but no vote yet.
     pub fn is_new(&self) -> bool {
-        let mirror = self.cache.lock();
-        mirror.vote.is_none() && mirror.state().last_log_id.is_none()
+        let cache = self.cache.lock();
+        cache.vote.is_none() && cache.state().last_log_id.is_none()
     }
 }
 
 /// Segments by sequence number.
-type Found = Vec<(u64, PathBuf)>;
+type SegmentPaths = Vec<(u64, PathBuf)>;
 
 /// The segments in a directory, and all other files.
-fn segments_in(dir: &Path) -> io::Result<(Found, Vec<PathBuf>)> {
+fn segments_in(dir: &Path) -> io::Result<(SegmentPaths, Vec<PathBuf>)> {
     let (mut found, mut others) = (vec![], vec![]);
     for entry in std::fs::read_dir(dir)? {
         let path = entry?.path();
@@ -328,20 +340,20 @@ fn segments_in(dir: &Path) -> io::Result<(Found, Vec<PathBuf>)> {
 
 /// The last vote and all entries in the log of a master that is not running.
 pub fn read(dir: &Path) -> anyhow::Result<(Option<Vote>, Vec<RaftEntry>)> {
-    let Replayed { mirror, .. } = replay_all(&segments_in(dir)?.0, Keep::All)?;
-    Ok((mirror.vote, mirror.into_entries().into_values().map(|(entry, _)| entry).collect()))
+    let Replayed { cache, .. } = replay_all(&segments_in(dir)?.0, KeepInMemory::All)?;
+    Ok((cache.vote, cache.into_entries().into_values().map(|(entry, _)| entry).collect()))
 }
 
 /// The contents of all segments, the number of the next batch, and its offset.
 struct Replayed {
-    mirror: LogCache,
-    group: u64,
+    cache: LogCache,
+    next_batch: u64,
     offset: u64,
 }
 
 /// Which entries are in memory after all segments were read. Of the others, only the segment is known.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Keep {
+enum KeepInMemory {
     /// The entries in the last segments. Older ones are not even decoded.
     Last,
     /// The entries in the last segments, and all uncommitted entries.
@@ -350,8 +362,8 @@ enum Keep {
 }
 
 /// Reads all segments.
-fn replay_all(found: &Found, keep: Keep) -> anyhow::Result<Replayed> {
-    let mut all = Replayed { mirror: LogCache::default(), group: 0, offset: SEGMENT_BYTES };
+fn replay_all(found: &SegmentPaths, keep: KeepInMemory) -> anyhow::Result<Replayed> {
+    let mut all = Replayed { cache: LogCache::default(), next_batch: 0, offset: SEGMENT_BYTES };
     for (i, (sequence, path)) in found.iter().enumerate() {
         let follow = found.len() - 1 - i;
         // A read error may be transient, so the message does not advise replacing the master.
@@ -362,17 +374,18 @@ fn replay_all(found: &Found, keep: Keep) -> anyhow::Result<Replayed> {
                 path.display()
             );
         }
-        all.mirror.begin_segment(*sequence);
+        all.cache.begin_segment(*sequence);
         let is_last = follow < SEGMENTS_IN_MEMORY;
-        let what = if is_last || keep != Keep::Last { What::Entries } else { What::Places };
+        let what =
+            if is_last || keep != KeepInMemory::Last { ReplayMode::Entries } else { ReplayMode::Indexes };
         if bytes.len() as u64 != SEGMENT_BYTES {
             anyhow::bail!(damaged(path, &format!("it has {} of {SEGMENT_BYTES} bytes", bytes.len())));
         }
-        let replayed = replay(&bytes, *sequence, all.group, what, &mut all.mirror);
-        (all.group, all.offset) = replayed.map_err(|why| anyhow::anyhow!(damaged(path, &why)))?;
-        all.mirror.written(all.offset);
-        if keep != Keep::All {
-            all.mirror.forget(usize::MAX);
+        let replayed = replay(&bytes, *sequence, all.next_batch, what, &mut all.cache);
+        (all.next_batch, all.offset) = replayed.map_err(|why| anyhow::anyhow!(damaged(path, &why)))?;
+        all.cache.written(all.offset);
+        if keep != KeepInMemory::All {
+            all.cache.evict(usize::MAX);
         }
         if all.offset == 0 && follow > 0 {
             anyhow::bail!(damaged(path, "it has no groups, and later segments follow"));
@@ -382,19 +395,19 @@ fn replay_all(found: &Found, keep: Keep) -> anyhow::Result<Replayed> {
 }
 
 /// The writer's thread: writes what is queued, in batches.
-fn write_queued(requests: mpsc::Receiver<Request>, queued: &AtomicUsize, writer: &Mutex<Writer>) {
+fn write_queued(requests: mpsc::Receiver<WriteRequest>, queued: &AtomicUsize, writer: &Mutex<Writer>) {
     while let Ok(first) = requests.recv() {
         let mut batch = vec![first];
         let mut bytes = size(&batch[0]);
-        while bytes < GROUP_BYTES {
+        while bytes < BATCH_BYTES {
             let Ok(more) = requests.try_recv() else { break };
             bytes += size(&more);
             batch.push(more);
         }
         let done = batch.len();
         let mut writer = writer.lock();
-        let result = writer.perform(&batch);
-        tell(batch, &result);
+        let result = writer.persist(&batch);
+        notify_waiters(batch, &result);
         drop(writer);
         // From here on, other threads may write entries.
         queued.fetch_sub(done, Ordering::AcqRel);
@@ -402,26 +415,26 @@ fn write_queued(requests: mpsc::Receiver<Request>, queued: &AtomicUsize, writer:
 }
 
 /// Reports the result of a batch to all that wait for it.
-fn tell(batch: Vec<Request>, result: &Result<(), String>) {
+fn notify_waiters(batch: Vec<WriteRequest>, result: &Result<(), String>) {
     for request in batch {
         let result = result.clone().map_err(io::Error::other);
         match request.done {
-            Done::Flushed(callback) => callback.io_completed(result),
+            Completion::Flushed(callback) => callback.io_completed(result),
             // The task that waited may have ended.
-            Done::Told(tell) => drop(tell.send(result)),
-            Done::Later => {}
+            Completion::Channel(sender) => drop(sender.send(result)),
+            Completion::WithLaterRequest => {}
         }
     }
 }
 
 impl Writer {
     /// Makes requests durable in their order, as one batch.
-    fn perform(&mut self, batch: &[Request]) -> Result<(), String> {
+    fn persist(&mut self, batch: &[WriteRequest]) -> Result<(), String> {
         if let Some(why) = &self.failed {
             return Err(why.clone());
         }
         let watchdog = self.watchdog.clone();
-        let result = watchdog.during(|| self.write(batch)).map_err(|e| format!("write the Raft log: {e}"));
+        let result = watchdog.measure(|| self.write(batch)).map_err(|e| format!("write the Raft log: {e}"));
         let entries: usize = batch.iter().filter(|r| r.entries.is_some()).map(|r| r.records.len()).sum();
         if entries > 0 {
             watchdog.entries.add_size(entries as u64);
@@ -434,7 +447,7 @@ impl Writer {
         result
     }
 
-    fn write(&mut self, batch: &[Request]) -> io::Result<()> {
+    fn write(&mut self, batch: &[WriteRequest]) -> io::Result<()> {
         let mut body = vec![];
         for request in batch {
             self.purged = request.purge.max(self.purged);
@@ -457,13 +470,13 @@ impl Writer {
         }
         self.write_batch(&body)?;
         {
-            let mut mirror = self.cache.lock();
+            let mut cache = self.cache.lock();
             for request in batch {
-                request.truncated.into_iter().for_each(|first| mirror.holds_none_from(first));
-                request.entries.iter().for_each(|entries| mirror.holds(entries.clone()));
+                request.truncated.into_iter().for_each(|first| cache.record_truncation(first));
+                request.entries.iter().for_each(|entries| cache.record_durable(entries.clone()));
             }
-            mirror.written(self.offset);
-            mirror.forget(batch.iter().map(|request| request.records.len()).sum());
+            cache.written(self.offset);
+            cache.evict(batch.iter().map(|request| request.records.len()).sum());
         }
         self.recycle();
         Ok(())
@@ -479,15 +492,15 @@ impl Writer {
         }
         let out = self.buffer.first(len);
         let segment = self.segment.as_ref().expect("a segment was begun");
-        put_batch(out, segment.sequence, self.group, body);
+        put_batch(out, segment.sequence, self.next_batch, body);
         segment.file.write_all_at(out, self.offset)?;
         self.offset += len as u64;
         let ready = self.segment_pool.len() as u64;
-        if ready == 0 && self.offset >= SEGMENT_BYTES / 2 && !self.room.lacks_segment() {
-            self.segment_pool.want();
+        if ready == 0 && self.offset >= SEGMENT_BYTES / 2 && !self.disk_space.lacks_segment() {
+            self.segment_pool.request_segment();
         }
-        self.room.set_log_left(SEGMENT_BYTES * (1 + ready) - self.offset);
-        self.group += 1;
+        self.disk_space.set_log_left(SEGMENT_BYTES * (1 + ready) - self.offset);
+        self.next_batch += 1;
         Ok(())
     }
 
@@ -507,11 +520,11 @@ impl Writer {
     fn write_state(&mut self) -> io::Result<()> {
         let mut body = vec![];
         {
-            let mirror = self.cache.lock();
-            if let Some(purged) = &mirror.purged {
+            let cache = self.cache.lock();
+            if let Some(purged) = &cache.purged {
                 push_record(&mut body, PURGE, &to_bytes(purged));
             }
-            if let Some(vote) = &mirror.vote {
+            if let Some(vote) = &cache.vote {
                 push_record(&mut body, VOTE, &to_bytes(vote));
             }
             push_record(&mut body, COMMITTED, &to_bytes(&self.committed));
@@ -521,10 +534,10 @@ impl Writer {
 
     fn recycle(&mut self) {
         loop {
-            let given_up = self.cache.lock().give_up_segment(self.purged);
-            let Some(sequence) = given_up else { return };
+            let purged = self.cache.lock().pop_purged_segment(self.purged);
+            let Some(sequence) = purged else { return };
             let path = segment::path(&self.dir, sequence);
-            if let Err(error) = self.segment_pool.give(&path, sequence) {
+            if let Err(error) = self.segment_pool.recycle(&path, sequence) {
                 // This costs only space, and only until the next start.
                 tracing::warn!(%error, path = %path.display(), "cannot recycle a log segment");
             }
@@ -532,7 +545,7 @@ impl Writer {
     }
 }
 
-fn size(request: &Request) -> usize {
+fn size(request: &WriteRequest) -> usize {
     request.records.iter().map(|(_, r)| r.len() + 5).sum()
 }
 
@@ -553,8 +566,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
         };
         let mut all = vec![];
         while from < to {
-            let mut some = self.some_entries(from, to, usize::MAX).await?;
-            if !self.holds(from) {
+            let mut some = self.read_entries(from, to, usize::MAX).await?;
+            if !self.is_retained(from) {
                 // The entries before this one were purged meanwhile. A log has no gaps.
                 all.clear();
             }
@@ -570,7 +583,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<RaftEntry>, io::Error> {
-        let mut entries = self.some_entries(start, end, READ_BYTES_MAX).await?;
+        let mut entries = self.read_entries(start, end, READ_BYTES_MAX).await?;
         // A follower must not get entries after a gap. If there are none, openraft asks again, and then sends
         // a snapshot.
         if entries.first().is_some_and(|first| first.log_id.index != start) {
@@ -593,7 +606,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         self.cache.lock().vote = Some(*vote);
-        self.durably(VOTE, to_bytes(vote), None, 0).await
+        self.write_record(VOTE, to_bytes(vote), None, 0).await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
@@ -616,36 +629,36 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let (mut records, mut bytes) = (vec![], 0);
         let mut range: Option<RangeInclusive<u64>> = None;
         {
-            let mut mirror = self.cache.lock();
+            let mut cache = self.cache.lock();
             for entry in entries {
-                if bytes >= GROUP_BYTES {
+                if bytes >= BATCH_BYTES {
                     full.push((std::mem::take(&mut records), range.take()));
                     bytes = 0;
                 }
                 let record = to_bytes(&entry);
                 let index = entry.log_id.index;
                 range = Some(*range.as_ref().map_or(&index, |range| range.start())..=index);
-                mirror.insert(entry, record.len());
+                cache.insert(entry, record.len());
                 bytes += record.len();
                 records.push((ENTRY, record));
             }
         }
         for (records, entries) in full {
-            let done = Done::Later;
-            self.send_entries(Request { records, entries, truncated: None, purge: 0, done })?;
+            let done = Completion::WithLaterRequest;
+            self.send_entries(WriteRequest { records, entries, truncated: None, purge: 0, done })?;
         }
-        let done = Done::Flushed(callback);
-        self.send_entries(Request { records, entries: range, truncated: None, purge: 0, done })
+        let done = Completion::Flushed(callback);
+        self.send_entries(WriteRequest { records, entries: range, truncated: None, purge: 0, done })
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
         let first = last.map_or(0, |id| id.index + 1);
         self.cache.lock().truncate(first);
-        self.durably(TRUNCATE, to_bytes(&first), Some(first), 0).await
+        self.write_record(TRUNCATE, to_bytes(&first), Some(first), 0).await
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
         self.cache.lock().purge(upto);
-        self.durably(PURGE, to_bytes(&upto), None, upto.index).await
+        self.write_record(PURGE, to_bytes(&upto), None, upto.index).await
     }
 }

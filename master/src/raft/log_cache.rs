@@ -12,7 +12,7 @@ use std::ops::RangeInclusive;
 pub(super) const SEGMENTS_IN_MEMORY: usize = 2;
 /// For each new entry, at most this many old ones leave memory, so that no write waits for a whole segment of
 /// them.
-const FORGET_AT_ONCE: usize = 4;
+const EVICTIONS_PER_ENTRY: usize = 4;
 
 /// The index range and size of a segment.
 #[derive(Clone, Copy, Debug)]
@@ -37,7 +37,7 @@ pub(super) struct LogCache {
 }
 
 /// Where to find an entry.
-pub(super) enum Place {
+pub(super) enum Location {
     /// The entry and all later ones are in memory, or the entry does not exist.
     Memory,
     /// The entries from the requested one up to `until` (exclusive) are in this segment.
@@ -96,7 +96,7 @@ impl LogCache {
     }
 
     /// Records that these entries are durable in the last segment.
-    pub fn holds(&mut self, entries: RangeInclusive<u64>) {
+    pub fn record_durable(&mut self, entries: RangeInclusive<u64>) {
         if let Some(last) = self.segments.back_mut() {
             last.first = last.first.min(*entries.start());
             last.last = last.last.max(*entries.end());
@@ -104,16 +104,16 @@ impl LogCache {
     }
 
     /// Records a durable truncation from index `first` on, so that no two segments claim the same entry.
-    pub fn holds_none_from(&mut self, first: u64) {
-        for held in &mut self.segments {
-            held.last = held.last.min(first.saturating_sub(1));
+    pub fn record_truncation(&mut self, first: u64) {
+        for info in &mut self.segments {
+            info.last = info.last.min(first.saturating_sub(1));
         }
     }
 
     /// Removes the oldest segment, unless it is the only one or has entries that are not purged. Returns its
     /// number.
-    pub fn give_up_segment(&mut self, purged: u64) -> Option<u64> {
-        let oldest = self.segments.front().filter(|held| held.last <= purged)?.sequence;
+    pub fn pop_purged_segment(&mut self, purged: u64) -> Option<u64> {
+        let oldest = self.segments.front().filter(|info| info.last <= purged)?.sequence;
         (self.segments.len() > 1).then(|| self.segments.pop_front())?;
         Some(oldest)
     }
@@ -121,11 +121,11 @@ impl LogCache {
     /// Evicts entries of older segments, in proportion to the number just added, but none from the last
     /// committed one on. Entries that are not committed may be truncated, and then the log ends at the
     /// committed one.
-    pub fn forget(&mut self, come: usize) {
+    pub fn evict(&mut self, added: usize) {
         let Some(at) = self.segments.len().checked_sub(SEGMENTS_IN_MEMORY + 1) else { return };
-        let old = self.segments.range(..=at).map(|held| held.last).max().unwrap_or(0);
+        let old = self.segments.range(..=at).map(|info| info.last).max().unwrap_or(0);
         let old = old.min(self.committed.map_or(0, |id| id.index.saturating_sub(1)));
-        for _ in 0..come.saturating_mul(FORGET_AT_ONCE) {
+        for _ in 0..added.saturating_mul(EVICTIONS_PER_ENTRY) {
             match self.entries.first_key_value() {
                 Some((index, _)) if *index <= old => self.entries.pop_first(),
                 _ => return,
@@ -134,45 +134,48 @@ impl LogCache {
     }
 
     /// Where an entry is.
-    pub fn place(&self, index: u64) -> Place {
+    pub fn locate(&self, index: u64) -> Location {
         if self.entries.first_key_value().is_none_or(|(first, _)| *first <= index) {
-            return Place::Memory;
+            return Location::Memory;
         }
         // The last segment is being written, and would look damaged to a reader. Its entries are in memory.
         let mut complete = self.segments.range(..self.segments.len().saturating_sub(1));
-        let held = complete.find(|held| held.first <= held.last && index <= held.last);
-        held.map_or(Place::Memory, |held| Place::Segment { sequence: held.sequence, until: held.last + 1 })
+        let info = complete.find(|info| info.first <= info.last && index <= info.last);
+        info.map_or(Location::Memory, |info| Location::Segment {
+            sequence: info.sequence,
+            until: info.last + 1,
+        })
     }
 
     /// The index of the first entry, which may be purged already.
     pub fn first(&self) -> Option<u64> {
-        self.segments.iter().filter(|held| held.first <= held.last).map(|held| held.first).min()
+        self.segments.iter().filter(|info| info.first <= info.last).map(|info| info.first).min()
     }
 
     /// Whether all entries from the last committed one on are in memory, although not all segments were
     /// decoded.
-    pub fn has_what_is_needed(&self) -> bool {
+    pub fn has_uncommitted_tail(&self) -> bool {
         let needed = self.committed.max(self.purged).map_or(0, |id| id.index);
         let first = self.entries.first_key_value().map_or(u64::MAX, |(first, _)| *first);
         let purged = self.purged.map_or(0, |id| id.index + 1);
         self.segments
             .iter()
-            .all(|held| held.first > held.last || held.last < purged || first <= needed.max(purged))
+            .all(|info| info.first > info.last || info.last < purged || first <= needed.max(purged))
     }
 
     /// The bytes of all segments with entries after this index.
     pub fn bytes_after(&self, index: u64) -> u64 {
-        self.segments.iter().filter(|held| held.last > index).map(|held| held.bytes).sum()
+        self.segments.iter().filter(|info| info.last > index).map(|info| info.bytes).sum()
     }
 
     /// The last entry that is followed by at least this many bytes of the log, counted in whole segments.
-    pub fn before(&self, bytes: u64) -> Option<u64> {
+    pub fn purge_point(&self, bytes: u64) -> Option<u64> {
         let mut follow = 0;
-        for held in self.segments.iter().rev() {
-            if follow >= bytes && held.first <= held.last {
-                return Some(held.last);
+        for info in self.segments.iter().rev() {
+            if follow >= bytes && info.first <= info.last {
+                return Some(info.last);
             }
-            follow += held.bytes;
+            follow += info.bytes;
         }
         None
     }
@@ -209,9 +212,9 @@ mod tests {
         let mut cache = LogCache::default();
         cache.begin_segment(1);
         cache.insert(RaftEntry::new_blank(LogId::new(leader.to_committed(), 5)), 1);
-        cache.holds(5..=5);
-        assert!(matches!(cache.place(4), Place::Memory));
+        cache.record_durable(5..=5);
+        assert!(matches!(cache.locate(4), Location::Memory));
         cache.begin_segment(2);
-        assert!(matches!(cache.place(4), Place::Segment { sequence: 1, until: 6 }));
+        assert!(matches!(cache.locate(4), Location::Segment { sequence: 1, until: 6 }));
     }
 }

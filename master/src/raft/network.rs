@@ -95,21 +95,21 @@ impl SinceBoot {
 }
 
 impl Acknowledged {
-    fn note(&self, by: u64, term: u64, sent: SinceBoot) {
+    fn record(&self, by: u64, term: u64, sent: SinceBoot) {
         let mut all = self.sent.lock();
         let last = all.entry(by).or_insert((term, sent));
         *last = (*last).max((term, sent));
     }
 
     /// Whether master `id` has acknowledged a message of this term that was sent less than `age` ago.
-    pub fn by(&self, id: u64, term: u64, now: SinceBoot, age: Duration) -> bool {
+    pub fn is_recent(&self, id: u64, term: u64, now: SinceBoot, age: Duration) -> bool {
         let all = self.sent.lock();
         all.get(&id).is_some_and(|(of, sent)| *of == term && now.0.saturating_sub(sent.0) < age)
     }
 
     /// How long ago this master sent the last message of this term that a majority of each of these groups has
     /// acknowledged. `own` counts as one that acknowledges at once.
-    pub fn by_quorum(
+    pub fn quorum_age(
         &self,
         own: u64,
         term: u64,
@@ -276,7 +276,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         let sent = SinceBoot::now();
         let response = self.call(RaftCall::Append, &rpc, option.soft_ttl().max(APPEND_LIMIT)).await?;
         if accepts(&response) {
-            self.acknowledged.note(self.target, rpc.vote.leader_id.term, sent);
+            self.acknowledged.record(self.target, rpc.vote.leader_id.term, sent);
         }
         Ok(response)
     }
@@ -296,7 +296,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
             let conn = self.conn(limit).await.map_err(|e| unreachable(&e))?;
             let peers = self.peers.clone();
             followers.on_connected(target);
-            let sent = with_entries(input, target, followers.clone()).then(move |request| {
+            let sent = coalesce_appends(input, target, followers.clone()).then(move |request| {
                 // Appends are sent here, one after another, so that they are in the order of the log.
                 let (conn, peers, followers) = (conn.clone(), peers.clone(), followers.clone());
                 async move {
@@ -332,7 +332,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
                     let response: AppendEntriesResponse<TypeConfig> =
                         from_bytes(&frame.payload).ok_or_else(undecodable)?;
                     if accepts(&response) {
-                        acknowledged.note(target, term, since_boot);
+                        acknowledged.record(target, term, since_boot);
                     }
                     Ok(response.into_stream_result(first, last))
                 }
@@ -391,7 +391,7 @@ fn accepts(response: &AppendEntriesResponse<TypeConfig>) -> bool {
 /// Drops appends that contain only a new commit position and are soon followed by another append, which
 /// contains it, too. The answer to that one counts for both. Appends to a deferred follower are held back,
 /// and what arrives meanwhile is sent with the next one.
-fn with_entries<S>(
+fn coalesce_appends<S>(
     input: S,
     target: u64,
     followers: Arc<Followers>,
@@ -418,7 +418,7 @@ where
 }
 
 /// A Raft snapshot of which some parts have arrived.
-struct Coming {
+struct PartialSnapshot {
     vote: Vote,
     meta: SnapshotMeta,
     image: Incoming,
@@ -427,7 +427,7 @@ struct Coming {
 /// State of an incoming connection: the leader that sends entries on it, and an incomplete snapshot.
 pub struct Inbound {
     leader: Option<(Raft, Vote)>,
-    snapshot: Arc<tokio::sync::Mutex<Option<Coming>>>,
+    snapshot: Arc<tokio::sync::Mutex<Option<PartialSnapshot>>>,
     images: Arc<Images>,
 }
 
@@ -483,8 +483,8 @@ pub fn handle(raft: &Raft, votes: bool, state: &mut Inbound, frame: Frame) -> Re
             answer(async move {
                 let mut slot = slot.lock().await;
                 let header = meta.clone();
-                let image = on_disk(move || images.receive(&header)).await?;
-                *slot = Some(Coming { vote, meta, image });
+                let image = run_blocking(move || images.receive(&header)).await?;
+                *slot = Some(PartialSnapshot { vote, meta, image });
                 Ok(())
             })
         }
@@ -493,17 +493,19 @@ pub fn handle(raft: &Raft, votes: bool, state: &mut Inbound, frame: Frame) -> Re
             let slot = state.snapshot.clone();
             answer(async move {
                 let mut slot = slot.lock().await;
-                let mut coming = slot.take().ok_or(Code::Unexpected)?;
-                let push = move || parts.iter().try_for_each(|part| coming.image.push(part)).map(|()| coming);
-                *slot = Some(on_disk(push).await?);
+                let mut partial = slot.take().ok_or(Code::Unexpected)?;
+                let push =
+                    move || parts.iter().try_for_each(|part| partial.image.push(part)).map(|()| partial);
+                *slot = Some(run_blocking(push).await?);
                 Ok(())
             })
         }
         RaftCall::SnapshotEnd => {
             let slot = state.snapshot.clone();
             answer(async move {
-                let Coming { vote, meta, image } = slot.lock().await.take().ok_or(Code::Unexpected)?;
-                let snapshot = Arc::new(on_disk(move || image.end()).await?);
+                let PartialSnapshot { vote, meta, image } =
+                    slot.lock().await.take().ok_or(Code::Unexpected)?;
+                let snapshot = Arc::new(run_blocking(move || image.end()).await?);
                 raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await.or(Err(Code::Unavailable))
             })
         }
@@ -516,7 +518,7 @@ fn arguments<T: DeserializeOwned>(frame: &Frame) -> Result<T, Code> {
 
 /// Runs work that waits for the disk. If it fails, the received parts are dropped, and the sender starts
 /// over.
-async fn on_disk<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, Code> {
     let done = tokio::task::spawn_blocking(work).await.map_err(io::Error::other).flatten();
@@ -556,21 +558,21 @@ mod tests {
         let now = SinceBoot(10 * age);
         let ago = |age| SinceBoot(now.0 - age);
         let holds = |groups: &[BTreeSet<u64>]| {
-            acknowledged.by_quorum(1, 7, now, groups).is_some_and(|oldest| oldest < age)
+            acknowledged.quorum_age(1, 7, now, groups).is_some_and(|oldest| oldest < age)
         };
         assert!(holds(&[group(&[1])]), "it is the only master");
         assert!(!holds(&[group(&[1, 2, 3])]));
-        acknowledged.note(2, 6, now);
+        acknowledged.record(2, 6, now);
         assert!(!holds(&[group(&[1, 2, 3])]), "an acknowledgement of another term");
-        acknowledged.note(2, 7, ago(2 * age));
+        acknowledged.record(2, 7, ago(2 * age));
         assert!(!holds(&[group(&[1, 2, 3])]), "long ago");
-        acknowledged.note(2, 7, now);
-        acknowledged.note(2, 7, ago(2 * age));
+        acknowledged.record(2, 7, now);
+        acknowledged.record(2, 7, ago(2 * age));
         assert!(holds(&[group(&[1, 2, 3])]), "an older acknowledgement arrives later");
         assert!(!holds(&[group(&[1, 2, 3, 4])]), "two of four");
         assert!(!holds(&[group(&[1, 2, 3]), group(&[3, 4, 5])]), "nobody of the new group");
-        acknowledged.note(4, 7, now);
-        acknowledged.note(5, 7, now);
+        acknowledged.record(4, 7, now);
+        acknowledged.record(5, 7, now);
         assert!(holds(&[group(&[1, 2, 3]), group(&[3, 4, 5])]), "the leader may leave the group");
     }
 

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// Separates the address from the UUID of the data directory.
-const MARK: char = '#';
+const SEPARATOR: char = '#';
 
 /// A member of the group: its address, and its data directory once that is known. Both are one string in the
 /// log, so that entries of earlier builds, which have only the address, can be read.
@@ -26,7 +26,7 @@ impl Serialize for RaftNode {
     fn serialize<S: Serializer>(&self, s: S) -> Result<S::Ok, S::Error> {
         match self.directory {
             None => s.serialize_str(&self.addr),
-            Some(directory) => s.collect_str(&format_args!("{}{MARK}{directory:032x}", self.addr)),
+            Some(directory) => s.collect_str(&format_args!("{}{SEPARATOR}{directory:032x}", self.addr)),
         }
     }
 }
@@ -34,7 +34,7 @@ impl Serialize for RaftNode {
 impl<'de> Deserialize<'de> for RaftNode {
     fn deserialize<D: Deserializer<'de>>(d: D) -> Result<RaftNode, D::Error> {
         let text = String::deserialize(d)?;
-        let Some((addr, directory)) = text.split_once(MARK) else { return Ok(RaftNode::new(text)) };
+        let Some((addr, directory)) = text.split_once(SEPARATOR) else { return Ok(RaftNode::new(text)) };
         let directory = u128::from_str_radix(directory, 16).map_err(serde::de::Error::custom)?;
         Ok(RaftNode { addr: addr.into(), directory: Some(directory) })
     }

@@ -15,9 +15,9 @@ use std::time::Duration;
 const STAGGER: Duration = Duration::from_millis(50);
 
 /// A connection to a master, with the identity that the master reports.
-type Dialled = Result<(Conn, MasterIdentity), NetError>;
+type DialResult = Result<(Conn, MasterIdentity), NetError>;
 
-fn wrong_master(addr: &str, why: String) -> Dialled {
+fn wrong_master(addr: &str, why: String) -> DialResult {
     Err(NetError::Refused { addr: addr.into(), refusal: Refusal::new(Code::WrongMaster, why) })
 }
 
@@ -28,7 +28,7 @@ pub struct Peers {
     configured: BTreeMap<u64, String>,
     recorded: Mutex<BTreeMap<u64, RaftNode>>,
     /// Peers whose latest connection used TLS. Raft no longer uses older plain connections to them.
-    secured: Mutex<BTreeSet<u64>>,
+    using_tls: Mutex<BTreeSet<u64>>,
     /// The last connection error logged for each peer.
     problems: Mutex<BTreeMap<u64, String>>,
 }
@@ -42,8 +42,8 @@ impl Peers {
     ) -> Peers {
         let introduction =
             Introduction { caller: Caller::Master(own), cluster, credentials, snapshot: Arc::default() };
-        let (recorded, secured, problems) = Default::default();
-        Peers { introduction, configured, recorded, secured, problems }
+        let (recorded, using_tls, problems) = Default::default();
+        Peers { introduction, configured, recorded, using_tls, problems }
     }
 
     /// Stores a member's address and directory from the Raft membership.
@@ -61,36 +61,36 @@ impl Peers {
     pub fn may_use(&self, id: u64, conn: &Conn) -> bool {
         let credentials = &self.introduction.credentials;
         match conn.identity() {
-            PeerIdentity::Open => credentials.may_call_plain() && !self.secured.lock().contains(&id),
+            PeerIdentity::Open => credentials.may_call_plain() && !self.using_tls.lock().contains(&id),
             _ => !conn.shows_earlier(credentials),
         }
     }
 
     /// Connects to a member at its recorded address, or else at the one in the configuration, and checks that
     /// it is this member.
-    pub async fn dial(&self, id: u64, limit: Duration) -> Dialled {
+    pub async fn dial(&self, id: u64, limit: Duration) -> DialResult {
         let node = self.recorded.lock().get(&id).cloned();
         let configured = self.configured.get(&id).cloned();
         let node = node.unwrap_or_else(|| RaftNode::new(configured.clone().unwrap_or_default()));
         let recorded = self.dial_at(id, &node.addr, node.directory, limit);
         let Some(configured) = configured.filter(|addr| *addr != node.addr) else {
-            return self.note(id, recorded.await);
+            return self.record_outcome(id, recorded.await);
         };
         let configured = async {
             tokio::time::sleep(STAGGER).await;
             self.dial_at(id, &configured, node.directory, limit).await
         };
         let first = select_ok([Either::Left(Box::pin(recorded)), Either::Right(Box::pin(configured))]);
-        self.note(id, first.await.map(|(found, _)| found))
+        self.record_outcome(id, first.await.map(|(found, _)| found))
     }
 
-    async fn dial_at(&self, id: u64, addr: &str, directory: Option<u128>, limit: Duration) -> Dialled {
+    async fn dial_at(&self, id: u64, addr: &str, directory: Option<u128>, limit: Duration) -> DialResult {
         let (conn, identity) = self.identify(addr, limit).await?;
         mismatch(id, directory, &identity).map_or(Ok((conn, identity)), |why| wrong_master(addr, why))
     }
 
     /// Connects to an address, and finds out which master answers there.
-    pub async fn identify(&self, addr: &str, limit: Duration) -> Dialled {
+    pub async fn identify(&self, addr: &str, limit: Duration) -> DialResult {
         let conn = Conn::dial_as(addr, &self.introduction, Expected::Master, limit).await?;
         let found = conn.identify(limit).await?;
         match is_certified(conn.identity(), found.id) {
@@ -108,15 +108,15 @@ impl Peers {
 
     /// Notes whether a master speaks TLS. Logs once why a master is refused, or refuses. One that does not
     /// answer is not logged, because it may be restarting.
-    fn note(&self, id: u64, dialled: Dialled) -> Dialled {
+    fn record_outcome(&self, id: u64, dialled: DialResult) -> DialResult {
         let mut problems = self.problems.lock();
         match &dialled {
             Ok((conn, _)) => {
                 problems.remove(&id);
-                let mut secured = self.secured.lock();
+                let mut using_tls = self.using_tls.lock();
                 match conn.identity() {
-                    PeerIdentity::Open => secured.remove(&id),
-                    _ => secured.insert(id),
+                    PeerIdentity::Open => using_tls.remove(&id),
+                    _ => using_tls.insert(id),
                 };
             }
             Err(error @ NetError::Refused { .. }) => {

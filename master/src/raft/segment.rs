@@ -32,32 +32,33 @@ pub(super) fn path(dir: &Path, sequence: u64) -> PathBuf {
 /// The entries of a segment, with their lengths in bytes. If the segment is overwritten meanwhile, those
 /// before the new data.
 pub(super) fn entries(dir: &Path, sequence: u64) -> io::Result<BTreeMap<u64, (RaftEntry, usize)>> {
-    let mut mirror = LogCache::default();
+    let mut cache = LogCache::default();
     let path = path(dir, sequence);
-    replay(&std::fs::read(&path)?, sequence, 0, What::Entries, &mut mirror)
+    replay(&std::fs::read(&path)?, sequence, 0, ReplayMode::Entries, &mut cache)
         .map_err(|why| io::Error::other(damaged(&path, &why)))?;
-    Ok(mirror.into_entries())
+    Ok(cache.into_entries())
 }
 
 /// The message about a damaged segment.
 pub(super) fn damaged(path: &Path, why: &str) -> String {
-    format!("segment {} of the Raft log is damaged: {why}; {REPLACE}", path.display())
+    format!("segment {} of the Raft log is damaged: {why}; {REPLACE_ADVICE}", path.display())
 }
 
 /// What to read of a segment's entries.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum What {
+pub(super) enum ReplayMode {
     Entries,
     /// Only their indexes. Most entries of a long log are not decoded when it is opened.
-    Places,
+    Indexes,
 }
 
 /// What an administrator does about a damaged log or Raft snapshot.
-pub(super) const REPLACE: &str = "remove this master, and add a new one with another id (docs/replace.md)";
+pub(super) const REPLACE_ADVICE: &str =
+    "remove this master, and add a new one with another id (docs/replace.md)";
 
 /// The header of a batch. It exists only if its checksum is right, so that nothing depends on damaged fields.
 struct Header {
-    group: u64,
+    batch: u64,
     body_bytes: usize,
     body_crc: u32,
 }
@@ -69,13 +70,13 @@ impl Header {
         let u32_at = |i: usize| u32::from_le_bytes(header[i..i + 4].try_into().expect("4 bytes"));
         let u64_at = |i: usize| u64::from_le_bytes(header[i..i + 8].try_into().expect("8 bytes"));
         let is_good = u32_at(0) == MAGIC && u32_at(28) == crc32c(&header[..28]) && u64_at(4) == sequence;
-        is_good.then(|| Header { group: u64_at(12), body_bytes: u32_at(20) as usize, body_crc: u32_at(24) })
+        is_good.then(|| Header { batch: u64_at(12), body_bytes: u32_at(20) as usize, body_crc: u32_at(24) })
     }
 
     fn write(&self, sequence: u64, out: &mut [u8]) {
         out[0..4].copy_from_slice(&MAGIC.to_le_bytes());
         out[4..12].copy_from_slice(&sequence.to_le_bytes());
-        out[12..20].copy_from_slice(&self.group.to_le_bytes());
+        out[12..20].copy_from_slice(&self.batch.to_le_bytes());
         out[20..24].copy_from_slice(&(self.body_bytes as u32).to_le_bytes());
         out[24..28].copy_from_slice(&self.body_crc.to_le_bytes());
         let crc = crc32c(&out[..28]);
@@ -84,13 +85,13 @@ impl Header {
 }
 
 /// Writes a batch to the beginning of `out`, and zeros behind it.
-pub(super) fn put_batch(out: &mut [u8], sequence: u64, group: u64, body: &[u8]) {
-    Header { group, body_bytes: body.len(), body_crc: crc32c(body) }.write(sequence, out);
+pub(super) fn put_batch(out: &mut [u8], sequence: u64, batch: u64, body: &[u8]) {
+    Header { batch, body_bytes: body.len(), body_crc: crc32c(body) }.write(sequence, out);
     out[HEADER_BYTES..HEADER_BYTES + body.len()].copy_from_slice(body);
     out[HEADER_BYTES + body.len()..].fill(0);
 }
 
-/// Applies the batches of a segment. `group` is the number of the first one, or 0 if it is unknown, because
+/// Applies the batches of a segment. `batch` is the number of the first one, or 0 if it is unknown, because
 /// the segments before this one were reused. Returns the number of the next batch, and its offset.
 ///
 /// # Errors
@@ -98,41 +99,41 @@ pub(super) fn put_batch(out: &mut [u8], sequence: u64, group: u64, body: &[u8]) 
 pub(super) fn replay(
     bytes: &[u8],
     sequence: u64,
-    mut group: u64,
-    what: What,
-    mirror: &mut LogCache,
+    mut batch: u64,
+    mode: ReplayMode,
+    cache: &mut LogCache,
 ) -> Result<(u64, u64), String> {
     let mut at = 0;
     loop {
         let rest = bytes.get(at..).unwrap_or_default();
         let header = Header::read(rest, sequence);
-        if at == 0 && group == 0 {
-            group = header.as_ref().map_or(0, |header| header.group);
+        if at == 0 && batch == 0 {
+            batch = header.as_ref().map_or(0, |header| header.batch);
         }
-        let body = header.filter(|header| header.group == group).and_then(|header| {
+        let body = header.filter(|header| header.batch == batch).and_then(|header| {
             let body = rest.get(HEADER_BYTES..)?.get(..header.body_bytes)?;
             (crc32c(body) == header.body_crc).then_some(body)
         });
         let Some(body) = body else {
-            return match has_later_batch(rest, sequence, group) {
+            return match has_later_batch(rest, sequence, batch) {
                 true => Err(format!(
-                    "group {group} is damaged or missing, and later ones follow, so it was durable"
+                    "group {batch} is damaged or missing, and later ones follow, so it was durable"
                 )),
-                false => Ok((group, at as u64)),
+                false => Ok((batch, at as u64)),
             };
         };
-        apply_records(body, what, mirror).ok_or("it has a record that cannot be decoded")?;
-        group += 1;
+        apply_records(body, mode, cache).ok_or("it has a record that cannot be decoded")?;
+        batch += 1;
         at += (HEADER_BYTES + body.len()).next_multiple_of(BLOCK);
     }
 }
 
 /// Whether the rest of a segment contains a batch that was written after the expected one.
-fn has_later_batch(bytes: &[u8], sequence: u64, group: u64) -> bool {
-    bytes.chunks(BLOCK).any(|block| Header::read(block, sequence).is_some_and(|found| found.group > group))
+fn has_later_batch(bytes: &[u8], sequence: u64, batch: u64) -> bool {
+    bytes.chunks(BLOCK).any(|block| Header::read(block, sequence).is_some_and(|found| found.batch > batch))
 }
 
-fn apply_records(mut body: &[u8], what: What, mirror: &mut LogCache) -> Option<()> {
+fn apply_records(mut body: &[u8], mode: ReplayMode, cache: &mut LogCache) -> Option<()> {
     while !body.is_empty() {
         let (tag, rest) = body.split_first()?;
         let (len, rest) = rest.split_first_chunk::<4>()?;
@@ -140,21 +141,21 @@ fn apply_records(mut body: &[u8], what: What, mirror: &mut LogCache) -> Option<(
         let record = rest.get(..len)?;
         body = &rest[len..];
         match *tag {
-            VOTE => mirror.vote = Some(from_bytes(record)?),
-            COMMITTED => mirror.committed = from_bytes(record)?,
+            VOTE => cache.vote = Some(from_bytes(record)?),
+            COMMITTED => cache.committed = from_bytes(record)?,
             ENTRY => {
                 let LogId { index, .. } = prefix_from_bytes(record)?;
-                mirror.holds(index..=index);
-                if what == What::Entries {
-                    mirror.insert(from_bytes(record)?, len);
+                cache.record_durable(index..=index);
+                if mode == ReplayMode::Entries {
+                    cache.insert(from_bytes(record)?, len);
                 }
             }
             TRUNCATE => {
                 let first: u64 = from_bytes(record)?;
-                mirror.truncate(first);
-                mirror.holds_none_from(first);
+                cache.truncate(first);
+                cache.record_truncation(first);
             }
-            PURGE => mirror.purge(from_bytes(record)?),
+            PURGE => cache.purge(from_bytes(record)?),
             _ => return None,
         }
     }
@@ -203,12 +204,12 @@ mod tests {
 
     /// The last entry, and whether the vote is known.
     fn replay_both(segments: &[Vec<u8>]) -> Result<(Option<u64>, bool), String> {
-        let (mut mirror, mut group) = (LogCache::default(), 0);
+        let (mut cache, mut batch) = (LogCache::default(), 0);
         for (bytes, sequence) in segments.iter().zip(1..) {
-            mirror.begin_segment(sequence);
-            (group, _) = replay(bytes, sequence, group, What::Entries, &mut mirror)?;
+            cache.begin_segment(sequence);
+            (batch, _) = replay(bytes, sequence, batch, ReplayMode::Entries, &mut cache)?;
         }
-        Ok((mirror.state().last_log_id.map(|id| id.index), mirror.vote.is_some()))
+        Ok((cache.state().last_log_id.map(|id| id.index), cache.vote.is_some()))
     }
 
     #[test]

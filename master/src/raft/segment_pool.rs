@@ -2,7 +2,7 @@
 //! is created when half of the current segment is used. That writes 16 MiB, so a thread of its own does it,
 //! and the log does not wait, unless the current segment is full before the next one is ready.
 
-use super::direct::{self, Pieces};
+use super::direct::{self, DirectWriter};
 use super::disk_space::DiskSpace;
 use super::segment::SEGMENT_BYTES;
 use parking_lot::Mutex;
@@ -17,7 +17,7 @@ const KEPT_MAX: usize = 4;
 /// The prepared segments of one log.
 pub(super) struct SegmentPool {
     dir: PathBuf,
-    room: Arc<DiskSpace>,
+    disk_space: Arc<DiskSpace>,
     ready: Mutex<Vec<PathBuf>>,
     /// Held while a segment is created.
     making: Mutex<()>,
@@ -25,19 +25,24 @@ pub(super) struct SegmentPool {
 }
 
 impl SegmentPool {
-    pub fn open(dir: &Path, room: Arc<DiskSpace>) -> io::Result<Arc<SegmentPool>> {
+    pub fn open(dir: &Path, disk_space: Arc<DiskSpace>) -> io::Result<Arc<SegmentPool>> {
         let (wanted, wants) = mpsc::sync_channel(1);
-        let stock =
-            SegmentPool { dir: dir.into(), room, ready: Mutex::default(), making: Mutex::default(), wanted };
-        let stock = Arc::new(stock);
-        let made_for = Arc::downgrade(&stock);
+        let pool = SegmentPool {
+            dir: dir.into(),
+            disk_space,
+            ready: Mutex::default(),
+            making: Mutex::default(),
+            wanted,
+        };
+        let pool = Arc::new(pool);
+        let made_for = Arc::downgrade(&pool);
         std::thread::Builder::new().name("raft-stock".into()).spawn(move || {
             while wants.recv().is_ok() {
-                let Some(stock) = made_for.upgrade() else { return };
-                stock.make();
+                let Some(pool) = made_for.upgrade() else { return };
+                pool.make();
             }
         })?;
-        Ok(stock)
+        Ok(pool)
     }
 
     /// The number of prepared segments.
@@ -46,7 +51,7 @@ impl SegmentPool {
     }
 
     /// Requests a segment that will be needed soon.
-    pub fn want(&self) {
+    pub fn request_segment(&self) {
         // If one is requested already, that is enough.
         let _ = self.wanted.try_send(());
     }
@@ -57,12 +62,12 @@ impl SegmentPool {
             if let Some(path) = self.ready.lock().pop() {
                 return Ok(path);
             }
-            self.made()?;
+            self.ensure_ready()?;
         }
     }
 
     /// Keeps a segment that the log no longer needs.
-    pub fn give(&self, path: &Path, sequence: u64) -> io::Result<()> {
+    pub fn recycle(&self, path: &Path, sequence: u64) -> io::Result<()> {
         let mut ready = self.ready.lock();
         if ready.len() >= KEPT_MAX {
             return std::fs::remove_file(path);
@@ -71,19 +76,19 @@ impl SegmentPool {
         std::fs::rename(path, &spare)?;
         ready.push(spare);
         drop(ready);
-        self.room.log_is_short(false);
+        self.disk_space.set_log_short(false);
         Ok(())
     }
 
     /// Creates a segment if none is ready and there is space. Waits for the disk.
     pub fn make(&self) {
-        if let Err(error) = self.made() {
+        if let Err(error) = self.ensure_ready() {
             tracing::debug!(%error, dir = %self.dir.display(), "cannot create a segment of the Raft log in advance");
         }
-        self.room.log_is_short(self.len() == 0);
+        self.disk_space.set_log_short(self.len() == 0);
     }
 
-    fn made(&self) -> io::Result<()> {
+    fn ensure_ready(&self) -> io::Result<()> {
         let alone = self.making.lock();
         if self.len() > 0 {
             return Ok(());
@@ -91,7 +96,7 @@ impl SegmentPool {
         // A log that was closed in this process may still be creating one, so each has a name of its own.
         static NUMBER: AtomicU64 = AtomicU64::new(0);
         let path = self.dir.join(format!("new-{}.spare", NUMBER.fetch_add(1, Ordering::Relaxed)));
-        if let Err(error) = self.room.has(SEGMENT_BYTES).and_then(|()| zero(&path)) {
+        if let Err(error) = self.disk_space.ensure_free(SEGMENT_BYTES).and_then(|()| zero(&path)) {
             // Do not waste space on an incomplete segment.
             let _ = std::fs::remove_file(&path);
             return Err(error);
@@ -104,7 +109,7 @@ impl SegmentPool {
 
 fn zero(path: &Path) -> io::Result<()> {
     let zeros = vec![0; 64 * 1024];
-    let mut out = Pieces::over(direct::open(path)?);
+    let mut out = DirectWriter::over(direct::open(path)?);
     for _ in 0..SEGMENT_BYTES / zeros.len() as u64 {
         out.write_all(&zeros)?;
     }

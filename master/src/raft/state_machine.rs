@@ -15,13 +15,13 @@ use std::io;
 use std::sync::Arc;
 
 /// The state that queries read.
-pub type Shared = Arc<RwLock<Metadata>>;
+pub type SharedState = Arc<RwLock<Metadata>>;
 
 /// The last command that was applied since this master started.
 pub type LastEntry = Arc<Mutex<Option<LogEntry>>>;
 
 /// Pause before another attempt to write an image to a disk that was full.
-const ROOM_AGAIN: std::time::Duration = std::time::Duration::from_secs(5);
+const DISK_FULL_RETRY_DELAY: std::time::Duration = std::time::Duration::from_secs(5);
 /// Niceness of threads that write images or free old ones. A few seconds more do not matter to them, but
 /// would to clients.
 const NICE: i32 = 5;
@@ -40,23 +40,23 @@ impl Position {
 
 /// openraft's state machine.
 pub struct StateMachine {
-    state: Shared,
+    state: SharedState,
     position: Position,
     last: LastEntry,
     images: Arc<Images>,
-    room: Arc<DiskSpace>,
+    disk_space: Arc<DiskSpace>,
 }
 
 impl StateMachine {
     /// Starts from the last image, if there is one.
-    pub fn open(room: Arc<DiskSpace>) -> anyhow::Result<StateMachine> {
-        let (images, held) = Images::open(room.clone())?;
+    pub fn open(disk_space: Arc<DiskSpace>) -> anyhow::Result<StateMachine> {
+        let (images, held) = Images::open(disk_space.clone())?;
         let (position, state) = match held {
             Some((meta, state)) => (Position::of(&meta), state),
             None => (Position::default(), Metadata::new()),
         };
         let state = Arc::new(RwLock::new(state));
-        Ok(StateMachine { state, position, last: LastEntry::default(), images, room })
+        Ok(StateMachine { state, position, last: LastEntry::default(), images, disk_space })
     }
 
     /// The last entry in the state.
@@ -74,7 +74,7 @@ impl StateMachine {
     }
 
     /// The state, for queries.
-    pub fn shared(&self) -> Shared {
+    pub fn shared(&self) -> SharedState {
         self.state.clone()
     }
 }
@@ -114,11 +114,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                     }
                     last = Some(LogEntry { index: entry.log_id.index, salt: logged.0.salt });
                     let mut state = self.state.write();
-                    let before = lets_go_of_much(&logged.0).then(|| state.clone());
+                    let before = frees_much_memory(&logged.0).then(|| state.clone());
                     let applied = Applied(Some(state.apply(&logged.0)));
                     drop(state);
                     if let Some(before) = before {
-                        let_go(before);
+                        drop_in_background(before);
                     }
                     applied
                 }
@@ -147,7 +147,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             state: self.state.read().clone(),
             position: self.position.clone(),
             images: self.images.clone(),
-            room: self.room.clone(),
+            disk_space: self.disk_space.clone(),
         }
     }
 
@@ -175,7 +175,7 @@ pub struct Builder {
     state: Metadata,
     position: Position,
     images: Arc<Images>,
-    room: Arc<DiskSpace>,
+    disk_space: Arc<DiskSpace>,
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for Builder {
@@ -188,7 +188,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
         loop {
             let (images, header) = (self.images.clone(), meta.clone());
             // The background thread also frees the clone, which may be the last user of much memory.
-            let made = apart(move || match images.make(&header, &state) {
+            let made = run_in_background(move || match images.make(&header, &state) {
                 Err(error) if disk_space::is_full(&error) => Err(state),
                 made => Ok(made),
             });
@@ -197,8 +197,8 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
                 // A full disk is not fatal: the log is not purged meanwhile, and the leader refuses changes
                 // that grow the state.
                 Err(again) => {
-                    self.room.image_is_short();
-                    tokio::time::sleep(ROOM_AGAIN).await;
+                    self.disk_space.set_image_short();
+                    tokio::time::sleep(DISK_FULL_RETRY_DELAY).await;
                     state = again;
                 }
             }
@@ -208,33 +208,33 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
 
 /// Whether applying this entry may free as much memory as the whole state uses. All other commands free
 /// memory in bounded steps.
-fn lets_go_of_much(entry: &LogCommand) -> bool {
+fn frees_much_memory(entry: &LogCommand) -> bool {
     matches!(entry.command.without_event(), Command::Mutate { mutation: Mutation::DeleteSnapshot { .. }, .. })
 }
 
 /// Frees the memory that only this state uses. With millions of names that takes a second, for which nobody
 /// should wait.
-fn let_go(state: Metadata) {
+fn drop_in_background(state: Metadata) {
     let state = Box::new(state);
     // If no thread can be started, the state is freed here.
     let _ = std::thread::Builder::new().name("let-go".into()).spawn(move || {
-        be_nice();
+        lower_priority();
         drop(state);
     });
 }
 
 /// Lowers the priority of this thread.
-pub fn be_nice() {
+pub fn lower_priority() {
     // On Linux, this affects only the calling thread. If it is not permitted, the priority stays as it is.
     let _ = rustix::process::setpriority_process(None, NICE);
 }
 
 /// Runs work on a thread of its own, which does not delay the end of the process.
-async fn apart<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
-    let (tell, told) = tokio::sync::oneshot::channel();
+async fn run_in_background<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
+    let (sender, receiver) = tokio::sync::oneshot::channel();
     std::thread::Builder::new().name("image".into()).spawn(move || {
-        be_nice();
-        let _ = tell.send(work());
+        lower_priority();
+        let _ = sender.send(work());
     })?;
-    told.await.map_err(io::Error::other)
+    receiver.await.map_err(io::Error::other)
 }

@@ -1,14 +1,14 @@
 //! Authorizes callers, and answers requests about certificates.
 
 use super::Rpc;
-use super::caches::{self, ForCache};
+use super::caches::{self, CacheContext};
 use super::capabilities::with_capabilities;
 use super::client::{Caller, Change};
 use super::denied::{Denied, Served, deny, refusal};
 use crate::certificates::enable;
 use crate::raft::members;
-use crate::rpc::slow::Steps;
-use crate::server::callers::Connected;
+use crate::rpc::slow::RequestTimes;
+use crate::server::callers::PeerConn;
 use common::limits::{LIST_PAGE_MAX, SESSION_MS};
 use common::wire::access::{AccessReply, AccessRequest, Applicant, MemberItem, Role};
 use common::wire::client_master::{MasterChange, MasterReply, MasterRequest, Mutation};
@@ -21,7 +21,7 @@ use master_core::{
 use std::time::{Duration, Instant};
 
 /// How often to check whether all stores know of a change.
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
+const RECHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// Maximum number of members named in a refusal.
 const NAMED_MAX: usize = 5;
 
@@ -89,7 +89,7 @@ impl Rpc {
     }
 
     /// Authorizes a member again after its request has waited: it may have been removed meanwhile.
-    pub(super) fn permits_still(&self, caller: &PeerIdentity, need: Need) -> Result<(), Refusal> {
+    pub(super) fn reauthorize(&self, caller: &PeerIdentity, need: Need) -> Result<(), Refusal> {
         let now = self.leader.stamp_ns();
         let state = self.leader.state();
         match caller {
@@ -118,21 +118,21 @@ impl Rpc {
     }
 
     /// Authorizes a client's request and dispatches it.
-    pub(super) async fn client_of(
+    pub(super) async fn on_client_request(
         &self,
-        connected: &Connected,
+        connected: &PeerConn,
         request: MasterRequest,
-        steps: &mut Steps,
+        steps: &mut RequestTimes,
     ) -> MasterReply {
         let caller = connected.peer.identity;
-        if let Some(reply) = enable::answer(&self.master, &self.closing, &caller, &request).await {
+        if let Some(reply) = enable::answer(&self.master, &self.rollout, &caller, &request).await {
             return reply;
         }
         let mut cache = None;
         let (asker, request) = match request {
             MasterRequest::Cached(request) => match caches::inner(&request) {
                 Ok(inner) => {
-                    cache = Some(ForCache::new(&request));
+                    cache = Some(CacheContext::new(&request));
                     (request.holder.map_or(Asker::Other, Asker::Holder), inner)
                 }
                 Err(code) => return MasterReply::refused(code, "a request within a request"),
@@ -146,12 +146,12 @@ impl Rpc {
         };
         let Description { need, answerer, rules, is_event, .. } = describe(&request);
         let authorized = self.authorize(&caller, need).await;
-        let judged = authorized.and_then(|by| {
-            by.iter().try_for_each(|by| self.judge(by, &request))?;
-            Ok(by)
+        let judged = authorized.and_then(|limits| {
+            limits.iter().try_for_each(|limits| self.check_limits(limits, &request))?;
+            Ok(limits)
         });
-        let by = match judged {
-            Ok(by) => by,
+        let limits = match judged {
+            Ok(limits) => limits,
             Err(denied) => {
                 if let Denied::Refused(why) = &denied {
                     self.on_refusal(connected, Some(&request), why);
@@ -165,7 +165,7 @@ impl Rpc {
         steps.permitted();
         // `mutate` checks the version itself, after validating the mutation.
         if answerer != Answerer::Log
-            && let Err(denied) = self.before_known(rules).await
+            && let Err(denied) = self.require_version(rules).await
         {
             return denied.into();
         }
@@ -174,8 +174,8 @@ impl Rpc {
         // Only these replies are authorized against the state that they were read from. A retried mutation
         // gets a stored reply, and `PrimarySilent` may wait for a new primary: by then the chunk may be
         // outside the client's directory.
-        let is_judged_with_answer = matches!(answerer, Answerer::Names | Answerer::State);
-        let client = Caller { identity: &caller, limits: by, asker, cache: cache.as_mut() };
+        let is_authorized_with_reply = matches!(answerer, Answerer::Names | Answerer::State);
+        let client = Caller { identity: &caller, limits, asker, cache: cache.as_mut() };
         let reply = match request {
             MasterRequest::Access(request) => self.access(&caller, request).await,
             MasterRequest::ChangeMasters { change: MasterChange::Add { id, addr }, .. }
@@ -184,7 +184,7 @@ impl Rpc {
                 self.add_joined(id, addr).await
             }
             MasterRequest::Stop { who, wish } => Box::pin(self.stop(connected, who, wish)).await,
-            MasterRequest::Cache(request) => self.cache(by.as_ref(), request).await,
+            MasterRequest::Cache(request) => self.cache(limits.as_ref(), request).await,
             MasterRequest::Activity(activity) => {
                 // The empty query redirects the client to the leader, which collects the activity reports.
                 let done = self.query(|_| Ok(MasterReply::Done)).await;
@@ -200,8 +200,8 @@ impl Rpc {
         if let Some(event) = event {
             Box::pin(self.end_event(connected, *event, &reply)).await;
         }
-        let reply = match by {
-            Some(by) => with_capabilities(&self.leader.state(), &by, is_judged_with_answer, reply),
+        let reply = match limits {
+            Some(limits) => with_capabilities(&self.leader.state(), &limits, is_authorized_with_reply, reply),
             None => reply,
         };
         match cache {
@@ -212,7 +212,7 @@ impl Rpc {
 
     /// Checks a limited client's request before it has side effects, such as recalling locks or using log
     /// space. Queries and mutations are checked again against the state that they read or change.
-    fn judge(&self, by: &Limits, request: &MasterRequest) -> Result<(), Refusal> {
+    fn check_limits(&self, limits: &Limits, request: &MasterRequest) -> Result<(), Refusal> {
         let state = self.leader.state();
         // A retry gets its stored reply even if the mutation is no longer allowed. A claim is always checked,
         // since it recalls locks first.
@@ -221,7 +221,7 @@ impl Rpc {
             MasterRequest::Mutate { request, .. } => state.is_answered(*request),
             _ => false,
         };
-        if is_answered { Ok(()) } else { state.limit_request(by, &mut request.clone()) }
+        if is_answered { Ok(()) } else { state.limit_request(limits, &mut request.clone()) }
     }
 
     async fn access(&self, caller: &PeerIdentity, request: AccessRequest) -> Served {
@@ -378,7 +378,7 @@ impl Rpc {
                 // The client repeats the request, and continues to wait.
                 return deny(Code::Unavailable, format!("{} does not know it yet", lacking[0].0));
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(RECHECK_INTERVAL).await;
         }
     }
 
@@ -407,7 +407,7 @@ impl Rpc {
                 let why = "not all masters know it yet; `cairn admin status` names those that are waited for";
                 return Err(Refusal::new(Code::UnknownVersion, why));
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(RECHECK_INTERVAL).await;
         }
         Ok(())
     }
@@ -438,9 +438,9 @@ impl Rpc {
                 let why = format!("master {id} has not replaced its private key yet; its log says why");
                 return deny(Code::MastersUnchanged, why);
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(RECHECK_INTERVAL).await;
         }
-        let latest = self.master.rotates_to();
+        let latest = self.master.rotation_target();
         let text = |item: MemberItem| match item.name.as_str() {
             "" => item.who.to_string(),
             name => format!("{} ({name})", item.who),
@@ -462,7 +462,7 @@ impl Rpc {
     }
 
     fn members_after(&self, after: Option<Principal>) -> MasterReply {
-        let (now, latest) = (self.leader.stamp_ns(), self.master.rotates_to());
+        let (now, latest) = (self.leader.stamp_ns(), self.master.rotation_target());
         let state = self.leader.state();
         let mut rest =
             state.access().members_after(after, now).map(|item| self.master.last_uses.describe(item, latest));

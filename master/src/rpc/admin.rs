@@ -11,7 +11,7 @@ use master_core::{Answer, Metadata, erasure_report};
 impl Rpc {
     /// Runs a slow query, such as a scan of all replica sets, on another thread with a copy-on-write clone of
     /// the state. The callback also gets the log's time.
-    pub(super) async fn query_clone<T: Send + 'static>(
+    pub(super) async fn slow_query<T: Send + 'static>(
         &self,
         ask: impl FnOnce(&Metadata, u64) -> Answer<T> + Send + 'static,
     ) -> Served<T> {
@@ -23,7 +23,7 @@ impl Rpc {
 
     /// Everything that is known about a chunk.
     pub(super) async fn explain(&self, handle: ChunkHandle) -> Served {
-        let mut report = self.query_clone(move |state, _| state.explain(handle)).await?;
+        let mut report = self.slow_query(move |state, _| state.explain(handle)).await?;
         match report.config.code() {
             None => report.config.wait_ms = self.wait_ms(handle),
             Some(_) => {
@@ -42,7 +42,7 @@ impl Rpc {
     /// The erasure policy of a path, with totals of coded chunks and of chunks that wait for conversion.
     pub(super) async fn erasure(&self, path: &[u8]) -> Served {
         let report = self.query(|state| erasure_report(state, path)).await?;
-        let waiting = self.leader.waiting_for_strips.lock().clone();
+        let waiting = self.leader.awaiting_conversion.lock().clone();
         Ok(MasterReply::Erasure(ErasureReport { waiting, ..report }))
     }
 
@@ -60,7 +60,7 @@ impl Rpc {
 
     /// The consequences of declaring a store lost.
     pub(super) async fn remaining(&self, store: StoreId) -> Served<Remaining> {
-        self.query_clone(move |state, _| state.remaining_without(store)).await
+        self.slow_query(move |state, _| state.remaining_without(store)).await
     }
 
     /// Counts chunks by their live replicas.

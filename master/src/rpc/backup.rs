@@ -19,21 +19,21 @@ use tokio::sync::mpsc;
 /// Minimum length of a piece in bytes, except for the last one. None is twice as long.
 const PIECE_BYTES: usize = 512 * 1024;
 /// Pieces that are encoded in advance.
-const PIECES: usize = 2;
+const PIECES_AHEAD: usize = 2;
 /// Maximum number of concurrent backups.
 const BACKUPS_MAX: usize = 4;
 /// A backup is dropped if its client has not asked for anything for this long.
-const IDLE: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A backup that is being sent to a client.
-struct Sending {
+struct Transfer {
     pieces: mpsc::Receiver<Vec<u8>>,
     /// The last piece sent, kept for a retry after a lost reply.
     last_piece: Vec<u8>,
     last_offset: u64,
 }
 
-impl Sending {
+impl Transfer {
     /// The piece at this offset. An empty one is the end.
     async fn piece(&mut self, from: u64) -> Option<Vec<u8>> {
         let next = self.last_offset + self.last_piece.len() as u64;
@@ -46,39 +46,39 @@ impl Sending {
 }
 
 /// Backups by the number that the client has chosen, and when each was last asked for.
-type Known = BTreeMap<u64, (Instant, Arc<tokio::sync::Mutex<Sending>>)>;
+type Transfers = BTreeMap<u64, (Instant, Arc<tokio::sync::Mutex<Transfer>>)>;
 
 /// The backups that this master sends.
 #[derive(Clone, Default)]
-pub struct Backups(Arc<Mutex<Known>>);
+pub struct Backups(Arc<Mutex<Transfers>>);
 
 impl Backups {
     /// A piece of a backup. The first request begins the backup, with what `copy` returns.
     async fn piece(&self, id: u64, from: u64, copy: impl FnOnce() -> (Description, Metadata)) -> MasterReply {
-        let sending = {
+        let transfer = {
             let mut known = self.0.lock();
-            known.retain(|_, (asked, _)| asked.elapsed() < IDLE);
+            known.retain(|_, (last_request, _)| last_request.elapsed() < IDLE_TIMEOUT);
             if from == 0 && !known.contains_key(&id) {
                 if known.len() >= BACKUPS_MAX {
                     return MasterReply::refused(Code::Busy, "other backups are being made");
                 }
                 let (description, state) = copy();
                 match begin(description, state) {
-                    Ok(sending) => drop(known.insert(id, (Instant::now(), sending))),
+                    Ok(transfer) => drop(known.insert(id, (Instant::now(), transfer))),
                     Err(error) => return MasterReply::refused(Code::Unavailable, error),
                 }
-                tokio::spawn(self.clone().forget(id));
+                tokio::spawn(self.clone().expire(id));
             }
             match known.get_mut(&id) {
-                Some((asked, sending)) => {
-                    *asked = Instant::now();
-                    sending.clone()
+                Some((last_request, transfer)) => {
+                    *last_request = Instant::now();
+                    transfer.clone()
                 }
                 // The backup was begun by another leader.
                 None => return MasterReply::refused(Code::NotFound, "this backup"),
             }
         };
-        let piece = sending.lock().await.piece(from).await;
+        let piece = transfer.lock().await.piece(from).await;
         match piece {
             Some(bytes) => MasterReply::Backup(bytes),
             None => MasterReply::refused(Code::BadArgument, "a piece that was not next"),
@@ -86,18 +86,18 @@ impl Backups {
     }
 
     /// Drops a backup when its client has left. Then the thread that encodes it ends as well.
-    async fn forget(self, id: u64) {
-        while self.0.lock().get(&id).is_some_and(|(asked, _)| asked.elapsed() < IDLE) {
-            tokio::time::sleep(IDLE / 4).await;
+    async fn expire(self, id: u64) {
+        while self.0.lock().get(&id).is_some_and(|(last_request, _)| last_request.elapsed() < IDLE_TIMEOUT) {
+            tokio::time::sleep(IDLE_TIMEOUT / 4).await;
         }
         self.0.lock().remove(&id);
     }
 }
 
-fn begin(description: Description, state: Metadata) -> std::io::Result<Arc<tokio::sync::Mutex<Sending>>> {
-    let (out, pieces) = mpsc::channel(PIECES);
+fn begin(description: Description, state: Metadata) -> std::io::Result<Arc<tokio::sync::Mutex<Transfer>>> {
+    let (out, pieces) = mpsc::channel(PIECES_AHEAD);
     std::thread::Builder::new().name("backup".into()).spawn(move || {
-        crate::raft::state_machine::be_nice();
+        crate::raft::state_machine::lower_priority();
         let mut piece = Vec::with_capacity(PIECE_BYTES);
         let sent = description.encode(&state, |bytes| {
             // A part of the state can be longer than a reply.
@@ -112,7 +112,7 @@ fn begin(description: Description, state: Metadata) -> std::io::Result<Arc<tokio
         // Sending fails only if the client has gone away.
         let _ = sent.and_then(|()| out.blocking_send(piece));
     })?;
-    Ok(Arc::new(tokio::sync::Mutex::new(Sending { pieces, last_piece: vec![], last_offset: 0 })))
+    Ok(Arc::new(tokio::sync::Mutex::new(Transfer { pieces, last_piece: vec![], last_offset: 0 })))
 }
 
 impl Rpc {

@@ -15,23 +15,23 @@ use master_core::{CachedPlace, Command, Limits, Metadata};
 use std::time::{Duration, Instant};
 
 /// Longest interval between checks while a mutation waits for invalidations.
-const LOOK_AGAIN: Duration = Duration::from_millis(5);
+const RECHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// Timeout for invalidations. Cache leases expire sooner, so it is reached only if an earlier mutation is
 /// stuck without a quorum. The client then retries.
-const WAIT: Duration = Duration::from_secs(1);
+const INVALIDATION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The caching information that accompanies a reply to a mount.
-pub(super) struct ForCache {
+pub(super) struct CacheContext {
     by: Author,
     read_ns: u64,
     may: MayCache,
     seen: Option<ChangeSeen>,
 }
 
-impl ForCache {
-    pub fn new(request: &CachedRequest) -> ForCache {
+impl CacheContext {
+    pub fn new(request: &CachedRequest) -> CacheContext {
         let by = Author { mount: request.mount, lease: request.lease, number: request.number };
-        ForCache { by, read_ns: 0, may: MayCache::default(), seen: None }
+        CacheContext { by, read_ns: 0, may: MayCache::default(), seen: None }
     }
 
     /// Runs a lookup, and atomically registers which of its results the mount may cache.
@@ -75,7 +75,7 @@ impl ForCache {
 }
 
 /// Proof that all other mounts have invalidated the entries that a mutation affects.
-pub(super) struct Dropped {
+pub(super) struct Invalidated {
     pub term: u64,
     pub mark: CacheMark,
     /// The affected cache entries. `None` for a retry of a mutation that is already applied.
@@ -102,12 +102,12 @@ impl Rpc {
     async fn poll_cache(&self, arrived: Time, poll: CachePoll) -> Option<CacheReply> {
         let until = tokio::time::Instant::now() + Duration::from_millis(CACHE_POLL_MS);
         if self.leader.decide(|leadership, _, now| leadership.caches.on_poll(now, &poll)) {
-            self.leader.cache_wakes.wake_changes();
+            self.leader.cache_wakers.wake_changes();
         }
-        let notify = self.leader.cache_wakes.mount(poll.lease.number);
+        let notify = self.leader.cache_wakers.subscribe(poll.lease.number);
         let mut is_last = false;
         let reply = loop {
-            let dropped = notify.notified();
+            let invalidated = notify.notified();
             let Some(acked) = self.leader.acknowledged() else { break None };
             let reply = self.leader.decide(|leadership, state, now| {
                 leadership.caches.answer((arrived, now, acked), state, &poll, is_last)
@@ -115,20 +115,20 @@ impl Rpc {
             if reply.is_some() {
                 break reply;
             }
-            is_last = tokio::time::timeout_at(until, dropped).await.is_err();
+            is_last = tokio::time::timeout_at(until, invalidated).await.is_err();
         };
-        self.leader.cache_wakes.left(poll.lease.number, notify);
+        self.leader.cache_wakers.unsubscribe(poll.lease.number, notify);
         reply
     }
 
     /// Asks mounts to invalidate the entries that a change affects, and waits for their acknowledgements or
     /// the expiry of their leases. `places` returns `None` if the change is already applied.
-    pub(super) async fn drop_from_caches(
+    pub(super) async fn invalidate_caches(
         &self,
-        by: Option<&ForCache>,
+        by: Option<&CacheContext>,
         places: impl Fn(&Metadata) -> Option<Vec<CachedPlace>>,
         command: impl Fn() -> Command,
-    ) -> Result<Dropped, NotServing> {
+    ) -> Result<Invalidated, NotServing> {
         let Some(term) = self.leader.begin_if_new() else { return Err(self.leader.elsewhere()) };
         // A new leader may lack changes that have been acknowledged.
         self.leader.ensure_linearizable().await?;
@@ -139,26 +139,26 @@ impl Rpc {
         let number = self.leader.decide(|leadership, _, _| leadership.caches.begin_change(author));
         let mark = CacheMark::new(&self.leader, term, number);
         loop {
-            let ended = self.leader.cache_wakes.change();
+            let ended = self.leader.cache_wakers.next_progress();
             let (woken, wait, places) = self.leader.decide(|leadership, state, now| {
                 if leadership.term() != term {
                     return (Default::default(), Err(()), None);
                 }
                 let places = places(state);
                 let is_harmless = || state.is_harmless(&command());
-                let concerned = places.clone().unwrap_or_default();
-                let wait = leadership.caches.advance(now, number, state, concerned, is_harmless);
+                let affected = places.clone().unwrap_or_default();
+                let wait = leadership.caches.advance(now, number, state, affected, is_harmless);
                 (leadership.caches.take_woken(), Ok(wait.map(|until| until.since(now))), places)
             });
-            self.leader.cache_wakes.wake_mounts(&woken);
+            self.leader.cache_wakers.wake_mounts(&woken);
             match wait {
                 Err(()) => return Err(self.leader.elsewhere()),
-                Ok(None) => return Ok(Dropped { term, mark, places }),
-                Ok(Some(_)) if began.elapsed() > WAIT => {
+                Ok(None) => return Ok(Invalidated { term, mark, places }),
+                Ok(Some(_)) if began.elapsed() > INVALIDATION_TIMEOUT => {
                     return Err(NotServing { code: Code::Unavailable, leader: None });
                 }
                 Ok(Some(wait)) => {
-                    let wait = Duration::from_nanos(wait.0).min(LOOK_AGAIN);
+                    let wait = Duration::from_nanos(wait.0).min(RECHECK_INTERVAL);
                     let _ = tokio::time::timeout(wait, ended).await;
                 }
             }
@@ -166,7 +166,7 @@ impl Rpc {
     }
 
     /// Reads the affected entries after a mutation, so that the mount that sent it can update its cache.
-    pub(super) fn see_change(&self, cache: &mut ForCache, term: u64, places: Option<Vec<CachedPlace>>) {
+    pub(super) fn read_back(&self, cache: &mut CacheContext, term: u64, places: Option<Vec<CachedPlace>>) {
         self.leader.decide(|leadership, state, now| {
             cache.read_ns = state.clock_ns();
             cache.seen = Some(match places {

@@ -16,10 +16,10 @@ use master_core::{Access, Limits, Metadata};
 use std::time::{Duration, Instant};
 
 /// How often to check whether all masters and stores support limited clients.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The access list for a store, with its keys for capabilities.
-pub(super) fn list_for(access: &Access, store: StoreId) -> AccessList {
+pub(super) fn access_list_for(access: &Access, store: StoreId) -> AccessList {
     let keys = access.secrets().iter();
     let keys = keys.map(|(number, _, secret)| (*number, StoreKey::of(secret, store).secret()));
     AccessList { keys: keys.collect(), ..access.list_for_stores() }
@@ -109,8 +109,8 @@ fn configs(reply: &MasterReply) -> Vec<&ChunkConfig> {
 /// within its directory. It may read the others, which belong to snapshots, if authorization and reply used the same state.
 pub(super) fn with_capabilities(
     state: &Metadata,
-    by: &Limits,
-    is_judged_with_answer: bool,
+    limits: &Limits,
+    is_authorized_with_reply: bool,
     reply: MasterReply,
 ) -> MasterReply {
     // The newest secret is still being distributed.
@@ -119,13 +119,13 @@ pub(super) fn with_capabilities(
     let mut keys = std::collections::BTreeMap::new();
     let mut capabilities: Vec<(ChunkHandle, StoreId, Capability)> = vec![];
     for config in configs(&reply).into_iter().filter(|config| config.handle != ChunkHandle::HOLE) {
-        let write = match state.may_write_chunk(by, config.handle) {
-            None if !is_judged_with_answer => continue,
+        let write = match state.may_write_chunk(limits, config.handle) {
+            None if !is_authorized_with_reply => continue,
             may_write => may_write.unwrap_or(false),
         };
         for store in &config.members {
             let key = keys.entry(*store).or_insert_with(|| StoreKey::of(secret, *store));
-            let capability = key.make(*number, by.client, config.handle, config.epoch, write);
+            let capability = key.make(*number, limits.client, config.handle, config.epoch, write);
             capabilities.push((config.handle, *store, capability));
         }
     }
@@ -138,7 +138,7 @@ pub(super) fn with_capabilities(
 impl Rpc {
     /// Why no client can be limited to a directory at present, if so: a master or a store of an earlier build
     /// would serve it like any other client, or not at all.
-    fn why_no_limits(&self) -> Option<String> {
+    fn why_limits_unsupported(&self) -> Option<String> {
         if !self.leader.state().has(Feature::LimitedClients) {
             return Some("not all masters know clients that are limited to a directory: upgrade them".into());
         }
@@ -158,13 +158,13 @@ impl Rpc {
         let began = Instant::now();
         loop {
             self.leader.ensure_linearizable().await?;
-            match self.why_no_limits() {
+            match self.why_limits_unsupported() {
                 None => break,
                 // New masters, and stores that have just registered, need a moment.
                 Some(_) if began.elapsed() < Duration::from_millis(2 * SESSION_MS) => {}
                 Some(why) => return deny(Code::UnknownVersion, why),
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(RECHECK_INTERVAL).await;
         }
         let has_secrets = !self.leader.state().access().secrets().is_empty();
         if !has_secrets {

@@ -1,8 +1,8 @@
 //! Requests of chunkservers: leases, reports, and requests of primaries.
 
 use super::Rpc;
-use super::caches::Dropped;
-use super::capabilities::list_for;
+use super::caches::Invalidated;
+use super::capabilities::access_list_for;
 use super::denied::Denied;
 use crate::leader::NotServing;
 use common::limits::NAME_BYTES_MAX;
@@ -43,7 +43,7 @@ fn heartbeat(
 
 impl Rpc {
     /// Answers a request that was received at this time, if the caller may send it.
-    pub(super) async fn store_of(
+    pub(super) async fn on_store_request(
         &self,
         caller: PeerIdentity,
         request: StoreRequest,
@@ -52,7 +52,7 @@ impl Rpc {
         let server = match self.chunkserver(&caller).await {
             Ok(server) => server,
             Err(Denied::Refused(why)) => return refused(why),
-            Err(Denied::Elsewhere(elsewhere)) => return not_serving(elsewhere),
+            Err(Denied::NotServing(elsewhere)) => return not_serving(elsewhere),
         };
         let may = server.map_or(Ok(()), |server| self.leader.state().may_store(server, &request));
         match (may, &request) {
@@ -89,7 +89,7 @@ impl Rpc {
                 if let StoreReply::Registered { store, session, server, .. } = reply {
                     if is_added {
                         let text = format!("the new store {store} of {server} was added in the rack {rack}");
-                        self.master.record_soon(Note::new(
+                        self.master.record_in_background(Note::new(
                             EventKind::Cluster,
                             "STORE_ADDED",
                             &store.to_string(),
@@ -116,7 +116,7 @@ impl Rpc {
                     self.heartbeat(&heartbeat, received).await?;
                 let state = self.leader.state();
                 let is_old = state.access().version() != version;
-                let access = is_old.then(|| list_for(state.access(), heartbeat.beat.store));
+                let access = is_old.then(|| access_list_for(state.access(), heartbeat.beat.store));
                 let late = Late(LateRenewal { jobs, fences: Late(fences) });
                 StoreReply::RenewedAccess { renewal, heard, truncated, access, late }
             }
@@ -146,7 +146,7 @@ impl Rpc {
             }
             StoreRequest::Corrupt { store, handle, epoch } => {
                 self.leader.observations.on_corruption(store, handle);
-                self.condemn(store, handle, epoch, true).await?
+                self.replace_corrupt_replica(store, handle, epoch, true).await?
             }
             StoreRequest::Figures { store, session, figures, scrub_per_mille } => {
                 if self.read(|state| Ok(state.stores().session_of(store))).await? != Some(session) {
@@ -184,12 +184,12 @@ impl Rpc {
             {
                 Decision::Propose(command) => {
                     let places = |state: &Metadata| Some(state.places_of_chunk(handle));
-                    let dropped = self.drop_from_caches(None, places, || command.clone()).await;
-                    let Dropped { term, mark, .. } = dropped.map_err(not_serving)?;
+                    let dropped = self.invalidate_caches(None, places, || command.clone()).await;
+                    let Invalidated { term, mark, .. } = dropped.map_err(not_serving)?;
                     self.leader.propose_marked(command, Some(term), Some(mark)).await.map_err(not_serving)?;
                     StoreReply::Done
                 }
-                decision => self.carry_out(decision, None).await,
+                decision => self.execute(decision, None).await,
             },
             // Stores send this only during a recovery.
             StoreRequest::ReportChunks { .. }
@@ -205,14 +205,14 @@ impl Rpc {
             | StoreRequest::ListCopies { .. }
             | StoreRequest::Seal { .. } => {
                 let decision = self.read(|state| state.decide(&request)).await?;
-                self.carry_out(decision, None).await
+                self.execute(decision, None).await
             }
         })
     }
 
     /// Replies or proposes according to `decision`. A decision based on the leader's volatile state is valid
     /// only in `term`.
-    async fn carry_out(&self, decision: Decision, term: Option<u64>) -> StoreReply {
+    async fn execute(&self, decision: Decision, term: Option<u64>) -> StoreReply {
         match decision {
             Decision::Answer(reply) => self.with_wait(reply),
             Decision::Propose(command) => self.propose(command, term).await,
@@ -228,7 +228,7 @@ impl Rpc {
         let term = self.leader.begin_if_new();
         self.leader.ensure_linearizable().await.map_err(not_serving)?;
         let decision = self.leader.decide(decide).map_err(refused)?;
-        Ok(self.carry_out(decision, term).await)
+        Ok(self.execute(decision, term).await)
     }
 
     async fn propose(&self, command: Command, term: Option<u64>) -> StoreReply {
@@ -330,18 +330,18 @@ impl Rpc {
 
     /// A store reports its label. Nothing is written to the log if that is known already.
     async fn label(&self, store: StoreId, label: String) -> Outcome {
-        let is_news = self.read(|state| {
+        let has_changed = self.read(|state| {
             require(label.len() <= NAME_BYTES_MAX, Code::BadArgument, "a label has at most 255 bytes")?;
             require(state.store(store).is_some(), Code::NoSuchStore, store)?;
-            let is_news = state.stores().label(store) != label;
+            let has_changed = state.stores().label(store) != label;
             require(
-                !is_news || state.has(Feature::Tiers),
+                !has_changed || state.has(Feature::Tiers),
                 Code::UnknownVersion,
                 "not all masters know it yet",
             )?;
-            Ok(is_news)
+            Ok(has_changed)
         });
-        Ok(if is_news.await? {
+        Ok(if has_changed.await? {
             self.propose(Command::StoreLabel { store, label }, None).await
         } else {
             StoreReply::Done
@@ -361,7 +361,7 @@ impl Rpc {
 
     /// A replica is corrupt: its own store reports it, or somebody has compared it with the others. It is
     /// replaced if others are live.
-    pub(super) async fn condemn(
+    pub(super) async fn replace_corrupt_replica(
         &self,
         store: StoreId,
         handle: ChunkHandle,
@@ -378,7 +378,7 @@ impl Rpc {
         if matches!(decision, Decision::Propose(_)) {
             tracing::warn!(%store, %handle, by_itself, "a replica or strip is corrupt: replacing it");
         }
-        match self.carry_out(decision, term).await {
+        match self.execute(decision, term).await {
             // The chunk is being moved away from the store, which keeps its replica until that is done.
             StoreReply::Done => Err(refused(Refusal::new(Code::Busy, handle))),
             reply => Ok(reply),
@@ -397,6 +397,6 @@ impl Rpc {
             tracing::warn!(%store, %reporter, ?suspects, ?what, "a store is suspected to be faulty: check its disk and network");
             self.leader.propose_suspected(store, true).await;
         }
-        Ok(self.carry_out(decision.map_err(refused)?, term).await)
+        Ok(self.execute(decision.map_err(refused)?, term).await)
     }
 }

@@ -1,12 +1,12 @@
 //! Requests of clients: names, layouts, and configurations of chunks.
 
-use super::caches::ForCache;
+use super::caches::CacheContext;
 use super::delegations::returns_directories;
 use super::denied::{Served, deny};
 use super::events::PendingEvent;
 use super::{Rpc, admin};
 use crate::leader::wall_ns;
-use crate::server::LOG_KEPT_BYTES;
+use crate::server::LOG_RESERVED_BYTES;
 use common::limits::SESSION_MS;
 use common::wire::chunk_master::StoreReply;
 use common::wire::client_master::{
@@ -23,14 +23,14 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// How often to check whether all stores know of a snapshot or a fence.
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
+const RECHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Why a request is refused that needs a later state machine version.
-const NOT_KNOWN: &str = "not all masters know it yet";
+const UNSUPPORTED: &str = "not all masters know it yet";
 /// A proposed change is carried out within this time, or never.
-const SETTLED: Duration = Duration::from_secs(4);
+const PROPOSAL_SETTLED_AFTER: Duration = Duration::from_secs(4);
 /// Space that stores have freed is counted after this time at the latest.
-const ROOM_TOLD: Duration = Duration::from_secs(2);
+const SPACE_REPORT_DELAY: Duration = Duration::from_secs(2);
 
 /// The authorized sender of a client request.
 pub(super) struct Caller<'a> {
@@ -40,7 +40,7 @@ pub(super) struct Caller<'a> {
     /// Identifies the directory delegations that are the client's own, which a lookup need not recall.
     pub asker: Asker,
     /// Set for a mount that caches names.
-    pub cache: Option<&'a mut ForCache>,
+    pub cache: Option<&'a mut CacheContext>,
 }
 
 /// The fields of a `MasterRequest::Mutate`, with its audit event, if any.
@@ -71,11 +71,11 @@ impl Rpc {
         // A follower does not refuse here, but names the leader later.
         let short_for = self.leader.leading_term().and_then(|_| self.master.disk_space.short_for());
         let Some(short_for) = short_for else { return Ok(()) };
-        if !grows && self.master.disk_space.log_left() >= LOG_KEPT_BYTES {
+        if !grows && self.master.disk_space.log_left() >= LOG_RESERVED_BYTES {
             return Ok(());
         }
         // An earlier attempt may still be applied, so a final refusal must wait until that is impossible.
-        let is_settled = short_for.min(self.leader.led_for()) >= SETTLED;
+        let is_settled = short_for.min(self.leader.led_for()) >= PROPOSAL_SETTLED_AFTER;
         require(is_settled, Code::Unavailable, "the disk is full; another master may lead")?;
         self.leader.ensure_linearizable().await?;
         let is_answered = self.leader.state().is_answered(request);
@@ -89,22 +89,22 @@ impl Rpc {
         request: MasterRequest,
         answerer: Answerer,
     ) -> Served {
-        let by = caller.limits;
+        let limits = caller.limits;
         match request {
             MasterRequest::Quotas { .. } => {
-                self.query_clone(move |s, _| s.answer(by.as_ref(), request)).await
+                self.slow_query(move |s, _| s.answer(limits.as_ref(), request)).await
             }
             MasterRequest::Accounts { after, limit } => {
                 let page =
-                    move |state: &Metadata, now_ns| Ok(state.accounts(by.as_ref(), after, limit, now_ns));
-                self.query_clone(page).await.map(MasterReply::Accounts)
+                    move |state: &Metadata, now_ns| Ok(state.accounts(limits.as_ref(), after, limit, now_ns));
+                self.slow_query(page).await.map(MasterReply::Accounts)
             }
             _ if answerer == Answerer::Names => self.look_up(caller, request).await,
-            _ if answerer == Answerer::State => self.query(|s| s.answer(by.as_ref(), request)).await,
+            _ if answerer == Answerer::State => self.query(|s| s.answer(limits.as_ref(), request)).await,
             MasterRequest::SpaceExpected => {
                 *self.leader.space_requested.lock() = Some(Instant::now());
                 let took = *self.leader.reclaimable_space_seen.lock();
-                let comes = took.is_some_and(|took| took.elapsed() < ROOM_TOLD);
+                let comes = took.is_some_and(|took| took.elapsed() < SPACE_REPORT_DELAY);
                 let useless_ns = self.leader.useless_trash_ns.load(Ordering::Relaxed);
                 let check = |state: &Metadata| {
                     require(comes || state.has_reclaimable_space_beside(useless_ns), Code::DiskFull, "")
@@ -112,12 +112,14 @@ impl Rpc {
                 self.query(check).await.map(|()| MasterReply::Done)
             }
             MasterRequest::Time => {
-                self.query(|state| require(state.has(Feature::Conditions), Code::UnknownVersion, NOT_KNOWN))
-                    .await?;
+                self.query(|state| {
+                    require(state.has(Feature::Conditions), Code::UnknownVersion, UNSUPPORTED)
+                })
+                .await?;
                 Ok(MasterReply::Time(wall_ns()))
             }
             MasterRequest::Health => self.health().await,
-            MasterRequest::HealthReport => self.limited_health_report(by.is_some()).await,
+            MasterRequest::HealthReport => self.limited_health_report(limits.is_some()).await,
             MasterRequest::Figures { after_ms, limit } => {
                 self.query(|state| {
                     let is_listed = |store| state.store(store).is_some();
@@ -126,19 +128,19 @@ impl Rpc {
                 })
                 .await
             }
-            MasterRequest::Events(query) => self.events(caller.identity, by, query).await,
+            MasterRequest::Events(query) => self.events(caller.identity, limits, query).await,
             MasterRequest::Minutes => {
                 self.query(|state| Ok(MasterReply::Minutes(state.load_history().before(wall_ns())))).await
             }
             MasterRequest::Clients => self.clients().await,
             MasterRequest::Largest { path, limit } => {
-                self.query_clone(move |state, _| {
+                self.slow_query(move |state, _| {
                     largest_entries(state, &path, limit).map(MasterReply::Largest)
                 })
                 .await
             }
             MasterRequest::Paths { directories } => {
-                self.query_clone(|state, _| Ok(MasterReply::Paths(paths_of_directories(state, directories))))
+                self.slow_query(|state, _| Ok(MasterReply::Paths(paths_of_directories(state, directories))))
                     .await
             }
             MasterRequest::Scrubs => {
@@ -154,13 +156,13 @@ impl Rpc {
                 self.query(|_| Ok(MasterReply::Repairs { items, count })).await
             }
             MasterRequest::Erasure { path } => self.erasure(&path).await,
-            MasterRequest::Drains => self.query_clone(admin::drains).await,
+            MasterRequest::Drains => self.slow_query(admin::drains).await,
             MasterRequest::Maintenance => self.maintenance().await,
             MasterRequest::Stops => self.stops().await,
             MasterRequest::Explain { handle } => self.explain(handle).await,
-            MasterRequest::Condemn { handle, epoch, store } => {
-                Ok(for_client(self.condemn(store, handle, epoch, false).await.unwrap_or_else(|reply| reply)))
-            }
+            MasterRequest::Condemn { handle, epoch, store } => Ok(for_client(
+                self.replace_corrupt_replica(store, handle, epoch, false).await.unwrap_or_else(|reply| reply),
+            )),
             MasterRequest::Remaining { store } => self.remaining(store).await.map(MasterReply::Remaining),
             // Clients of earlier versions know only this reply.
             MasterRequest::Loss { store } => {
@@ -182,13 +184,13 @@ impl Rpc {
             MasterRequest::Backup { id, from } => self.backup(id, from).await,
             MasterRequest::Status => Ok(MasterReply::Status(self.master.status().await)),
             MasterRequest::AddMaster { id, addr } => {
-                self.change_masters_as_released(MasterChange::Add { id, addr }).await
+                self.change_masters_for_old_client(MasterChange::Add { id, addr }).await
             }
             MasterRequest::RemoveMaster { id } => {
-                self.change_masters_as_released(MasterChange::Remove { id }).await
+                self.change_masters_for_old_client(MasterChange::Remove { id }).await
             }
             MasterRequest::TransferLeader { id } => {
-                self.change_masters_as_released(MasterChange::Lead { id }).await
+                self.change_masters_for_old_client(MasterChange::Lead { id }).await
             }
             MasterRequest::Identify => Ok(MasterReply::Identity(self.master.identity())),
             MasterRequest::Version => Ok(MasterReply::Version(common::version().into())),
@@ -206,17 +208,17 @@ impl Rpc {
     /// because a rename may precede it.
     pub(super) async fn mutate(&self, caller: Caller<'_>, change: Change<'_>) -> Served {
         let Change { request, lowest, mutation, event } = change;
-        let by = caller.limits;
+        let limits = caller.limits;
         let Description { flaw, rules, grows, .. } = describe_mutation(&mutation);
         flaw.map_or(Ok(()), Err)?;
-        self.before_known(rules).await?;
-        self.before_forgetting(request, &mutation).await?;
+        self.require_version(rules).await?;
+        self.check_forget_store(request, &mutation).await?;
         self.before_lock(&mutation).await?;
         self.refuse_if_disk_is_full(request, grows).await?;
-        let lock = self.lock_in(&mutation);
+        let lock = self.lock_change_of(&mutation);
         let holder = returns_directories(&mutation);
         let command = |mutation| {
-            let change = match by {
+            let change = match limits {
                 None => Command::Mutate { request, lowest, mutation },
                 Some(Limits { client, .. }) => Command::MutateFor { client, request, lowest, mutation },
             };
@@ -239,18 +241,18 @@ impl Rpc {
     /// Refuses a request that needs a later state machine version than the cluster's. Only the leader knows that: a new master
     /// has an empty state, and the client would take its refusal for final while the leader carries out the
     /// change.
-    pub(super) async fn before_known(&self, rules: u16) -> Served<()> {
+    pub(super) async fn require_version(&self, rules: u16) -> Served<()> {
         if self.leader.state().rules() >= rules {
             return Ok(());
         }
-        self.query(|state| require(state.rules() >= rules, Code::UnknownVersion, NOT_KNOWN)).await
+        self.query(|state| require(state.rules() >= rules, Code::UnknownVersion, UNSUPPORTED)).await
     }
 
     /// Refuses to remove a store from the list that is still needed, unless this request has already done it.
-    async fn before_forgetting(&self, request: RequestId, mutation: &Mutation) -> Served<()> {
+    async fn check_forget_store(&self, request: RequestId, mutation: &Mutation) -> Served<()> {
         let Mutation::Forget { store } = mutation else { return Ok(()) };
         let check = |state: &Metadata| {
-            require(state.has(Feature::StoreDetails), Code::UnknownVersion, NOT_KNOWN)?;
+            require(state.has(Feature::StoreDetails), Code::UnknownVersion, UNSUPPORTED)?;
             if state.is_answered(request) { Ok(()) } else { state.may_forget(*store) }
         };
         self.query(check).await
@@ -288,7 +290,7 @@ impl Rpc {
                 // The client repeats the request, and continues to wait.
                 return deny(Code::Unavailable, why_not);
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(RECHECK_INTERVAL).await;
         }
     }
 

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 /// Maximum number of ids of one certificate.
 const IDS_MAX: usize = 8192;
 /// Minimum interval between scans for a certificate's expired ids.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The ids that each member has used since this master leads.
 #[derive(Default)]
@@ -18,20 +18,20 @@ pub struct ClientIds(Mutex<BTreeMap<Principal, Ids>>);
 #[derive(Default)]
 struct Ids {
     used: HashSet<ClientId>,
-    looked: Option<Instant>,
+    pruned_at: Option<Instant>,
 }
 
 impl ClientIds {
     /// Whether a member may use this id. `is_known` says whether the masters remember an id.
     pub fn may_use(&self, who: Principal, id: ClientId, is_known: impl Fn(ClientId) -> bool) -> bool {
         let mut all = self.0.lock();
-        let Ids { used, looked } = all.entry(who).or_default();
+        let Ids { used, pruned_at } = all.entry(who).or_default();
         if used.contains(&id) {
             return true;
         }
-        if used.len() >= IDS_MAX && looked.is_none_or(|at| at.elapsed() >= LOOK_AGAIN) {
+        if used.len() >= IDS_MAX && pruned_at.is_none_or(|at| at.elapsed() >= RECHECK_INTERVAL) {
             used.retain(|id| is_known(*id));
-            *looked = Some(Instant::now());
+            *pruned_at = Some(Instant::now());
         }
         let may = used.len() < IDS_MAX;
         if may {

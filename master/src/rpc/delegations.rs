@@ -1,7 +1,7 @@
 //! Requests that may have to wait until another client returns the delegation of a directory.
 
 use super::Rpc;
-use super::caches::Dropped;
+use super::caches::Invalidated;
 use super::client::Caller;
 use super::denied::{Served, deny, refusal};
 use crate::leader::NotServing;
@@ -38,7 +38,7 @@ impl Rpc {
             match answer {
                 Ok(reply) => return Ok(reply),
                 Err(conflict) if self.delegations.wait_for_return(conflict, until).await => {
-                    self.permits_still(identity, need)?;
+                    self.reauthorize(identity, need)?;
                 }
                 Err(conflict) => return Ok(still_delegated(&conflict)),
             }
@@ -79,19 +79,19 @@ impl Rpc {
                 }
                 continue;
             }
-            if let Err(why) = self.permits_still(identity, need) {
+            if let Err(why) = self.reauthorize(identity, need) {
                 return Ok(Reply::Client(refusal(why)));
             }
             let again = || command(mutation.clone());
             let places = |state: &Metadata| (!state.is_answered(request)).then(|| state.places(&mutation));
-            let dropped = self.drop_from_caches(cache.as_deref(), places, again).await?;
-            let Dropped { term, mark, places } = dropped;
+            let dropped = self.invalidate_caches(cache.as_deref(), places, again).await?;
+            let Invalidated { term, mark, places } = dropped;
             // The copy is needed only if a directory is delegated meanwhile.
             let may_conflict = self.leader.state().has_delegations();
             let again = may_conflict.then(|| mutation.clone());
             let reply = self.leader.propose_marked(command(mutation), Some(term), Some(mark)).await?;
             if let Some(cache) = &mut cache {
-                self.see_change(cache, term, places);
+                self.read_back(cache, term, places);
             }
             match (reply, again) {
                 (Reply::Client(MasterReply::Refused { code: Code::Delegated, .. }), Some(again))
@@ -112,13 +112,13 @@ impl Rpc {
     /// Long-polls for the directory delegations that a client must return. The poll also renews the client's
     /// lease.
     pub(super) async fn delegation_recalls(&self, holder: ClientId) -> Served {
-        let heard = Instant::now();
+        let received = Instant::now();
         let until = tokio::time::Instant::now() + Duration::from_millis(LOCK_WAIT_MS);
         self.leader.ensure_linearizable().await?;
         if !self.leader.state().is_delegation_holder(holder) {
             return deny(Code::ClientEnded, format!("holder {holder} of directories"));
         }
-        Ok(self.delegations.poll(holder, heard, until).await)
+        Ok(self.delegations.poll(holder, received, until).await)
     }
 }
 

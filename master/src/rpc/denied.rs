@@ -7,7 +7,7 @@ use common::{Code, Refusal};
 /// The request is refused, or another master answers it.
 pub(super) enum Denied {
     Refused(Refusal),
-    Elsewhere(NotServing),
+    NotServing(NotServing),
 }
 
 /// The result of a client's request, or of a step of it.
@@ -29,7 +29,7 @@ impl From<Refusal> for Denied {
 
 impl From<NotServing> for Denied {
     fn from(elsewhere: NotServing) -> Denied {
-        Denied::Elsewhere(elsewhere)
+        Denied::NotServing(elsewhere)
     }
 }
 
@@ -37,7 +37,7 @@ impl From<Denied> for MasterReply {
     fn from(denied: Denied) -> MasterReply {
         match denied {
             Denied::Refused(why) => refusal(why),
-            Denied::Elsewhere(NotServing { code, leader }) => {
+            Denied::NotServing(NotServing { code, leader }) => {
                 MasterReply::Refused { code, about: String::new(), leader }
             }
         }

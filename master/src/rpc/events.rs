@@ -2,7 +2,7 @@
 
 use super::Rpc;
 use super::denied::Served;
-use crate::server::callers::Connected;
+use crate::server::callers::PeerConn;
 use common::wire::access::AccessReply;
 use common::wire::client_master::{MasterChange, MasterReply, MasterRequest};
 use common::wire::health::events::{EventQuery, Note};
@@ -48,7 +48,7 @@ pub(super) struct PendingEvent {
     /// Whether the event is part of the mutation's log entry. Otherwise it gets a separate entry afterwards.
     is_in_change: bool,
     /// The number of the latest event when the request began.
-    before: u64,
+    last_event: u64,
 }
 
 impl PendingEvent {
@@ -64,7 +64,7 @@ impl PendingEvent {
 
 impl Rpc {
     /// A note with this caller as its actor.
-    fn by(&self, caller: &Connected, note: Note) -> Note {
+    fn with_actor(&self, caller: &PeerConn, note: Note) -> Note {
         let actor = match caller.peer.identity {
             PeerIdentity::Member { who, .. } => self.leader.state().access().name_of(who),
             PeerIdentity::Open | PeerIdentity::Stranger => "a caller without a certificate".into(),
@@ -76,7 +76,7 @@ impl Rpc {
     /// event at once.
     pub(super) async fn begin_event(
         &self,
-        caller: &Connected,
+        caller: &PeerConn,
         request: &MasterRequest,
     ) -> Option<PendingEvent> {
         let deed = Deed::of(&self.leader.state(), request)?;
@@ -90,23 +90,28 @@ impl Rpc {
             _ => false,
         };
         if ends_leadership {
-            self.master.record(self.by(caller, deed.asked()), None).await;
+            self.master.record(self.with_actor(caller, deed.asked()), None).await;
             return None;
         }
         let is_in_change = matches!(request, MasterRequest::Mutate { .. }) && self.master.keeps_events();
-        let before = self.leader.state().events().last_number();
-        Some(PendingEvent { note: self.by(caller, deed.done()), path: deed.path(), is_in_change, before })
+        let last_event = self.leader.state().events().last_number();
+        Some(PendingEvent {
+            note: self.with_actor(caller, deed.done()),
+            path: deed.path(),
+            is_in_change,
+            last_event,
+        })
     }
 
     /// Completes the event of a request that has got this reply.
-    pub(super) async fn end_event(&self, caller: &Connected, event: PendingEvent, reply: &MasterReply) {
+    pub(super) async fn end_event(&self, caller: &PeerConn, event: PendingEvent, reply: &MasterReply) {
         match reply {
             // A bad join token passes `authorize`, and shows up only as this refusal.
             MasterReply::Refused { code, about, .. } => {
                 self.on_refusal(caller, None, &Refusal { code: *code, about: about.clone() })
             }
             _ if event.is_in_change => {
-                self.master.event_log.log_after(event.before, self.leader.state().events())
+                self.master.event_log.log_after(event.last_event, self.leader.state().events())
             }
             MasterReply::Access(AccessReply::Certificate { who, .. }) => {
                 let text = format!("{} ({who})", event.note.text);
@@ -118,7 +123,7 @@ impl Rpc {
 
     /// Records a refusal if the caller lacks a right. Routine probes are left out: commands show more to
     /// administrators than to others, and a host that joins looks for the leader before it has a certificate.
-    pub(super) fn on_refusal(&self, caller: &Connected, request: Option<&MasterRequest>, why: &Refusal) {
+    pub(super) fn on_refusal(&self, caller: &PeerConn, request: Option<&MasterRequest>, why: &Refusal) {
         let is_tried = |request| {
             let described = describe(request);
             !described.is_event && matches!(described.need, Need::Certificate | Need::Admin)
@@ -128,7 +133,7 @@ impl Rpc {
             && self.refusals.admit(&caller.peer.identity, Instant::now())
         {
             let deed = request.and_then(|request| Deed::of(&self.leader.state(), request));
-            self.master.record_soon(self.by(caller, Deed::refused(deed.as_ref(), why)));
+            self.master.record_in_background(self.with_actor(caller, Deed::refused(deed.as_ref(), why)));
         }
     }
 
@@ -139,7 +144,7 @@ impl Rpc {
         by: Option<Limits>,
         query: EventQuery,
     ) -> Served {
-        let viewer = if self.permits_still(caller, Need::Admin).is_ok() {
+        let viewer = if self.reauthorize(caller, Need::Admin).is_ok() {
             Viewer::Administrator
         } else {
             Viewer::Client(by)

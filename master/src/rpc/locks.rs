@@ -16,7 +16,7 @@ const WAIT: Duration = Duration::from_millis(LOCK_WAIT_MS);
 pub(super) enum LockChange {
     Begins(ClientId),
     Claims(ClientId, Lockable, LockRange),
-    GivesBack(Lockable),
+    Releases(Lockable),
     Ends(ClientId, Vec<Lockable>),
     Fences(ClientId),
     Evicts(ClientId),
@@ -26,7 +26,7 @@ impl Rpc {
     /// Refuses a claim that cannot succeed, so that it takes no space in the log.
     pub(super) async fn before_lock(&self, mutation: &Mutation) -> Served<()> {
         let Mutation::Claim { holder, of, range, patient } = *mutation else { return Ok(()) };
-        match self.look(of, &WantedRange { holder, range, patient }).await? {
+        match self.check_range(of, &WantedRange { holder, range, patient }).await? {
             RangeState::Free => Ok(()),
             RangeState::Recalled(_) => deny(Code::Recalled, ""),
             RangeState::Locked(_) | RangeState::Queued => deny(Code::Locked, ""),
@@ -34,11 +34,11 @@ impl Rpc {
     }
 
     /// What a mutation that is about to be carried out changes about claims.
-    pub(super) fn lock_in(&self, mutation: &Mutation) -> Option<LockChange> {
+    pub(super) fn lock_change_of(&self, mutation: &Mutation) -> Option<LockChange> {
         match mutation {
             Mutation::BeginLocks { holder, .. } => Some(LockChange::Begins(*holder)),
             Mutation::Claim { holder, of, range, .. } => Some(LockChange::Claims(*holder, *of, *range)),
-            Mutation::Unclaim { of, .. } => Some(LockChange::GivesBack(*of)),
+            Mutation::Unclaim { of, .. } => Some(LockChange::Releases(*of)),
             Mutation::EndLocks { holder } => {
                 let state = self.leader.state();
                 Some(LockChange::Ends(*holder, state.locks().claimed_by(*holder)))
@@ -56,7 +56,7 @@ impl Rpc {
             None => {}
             Some(LockChange::Begins(holder)) => self.leader.on_holder_heard(holder, Instant::now()),
             Some(LockChange::Claims(holder, of, range)) => locks.claimed(of, holder, range),
-            Some(LockChange::GivesBack(of)) => locks.changed(of),
+            Some(LockChange::Releases(of)) => locks.changed(of),
             Some(LockChange::Ends(holder, of)) => locks.ended(holder, &of),
             Some(LockChange::Fences(last)) => {
                 self.wait_for_stores("not all stores know of the fence yet", |leadership, state| {
@@ -75,11 +75,11 @@ impl Rpc {
 
     /// Checks whether a client can claim a range now. Recalls the range if another client holds an unused
     /// delegation of it.
-    async fn look(&self, of: Lockable, wanted: &WantedRange) -> Served<RangeState> {
+    async fn check_range(&self, of: Lockable, wanted: &WantedRange) -> Served<RangeState> {
         self.leader.ensure_linearizable().await?;
         let state = self.leader.state();
         state.locks().require_holder(wanted.holder)?;
-        Ok(self.leader.locks.look(&state, of, wanted))
+        Ok(self.leader.locks.check_range(&state, of, wanted))
     }
 
     /// Waits until a client can probably claim a range, or certainly cannot.
@@ -88,7 +88,7 @@ impl Rpc {
         let place = self.leader.locks.wait(of, wanted);
         loop {
             let change = place.changed();
-            match self.look(of, &wanted).await? {
+            match self.check_range(of, &wanted).await? {
                 RangeState::Free => return Ok(MasterReply::LockConflict(None)),
                 RangeState::Locked(range) if !wanted.patient => {
                     return Ok(MasterReply::LockConflict(Some(range)));
@@ -104,9 +104,9 @@ impl Rpc {
     /// Long-polls for the files whose lock delegations a client must return. The poll also renews the
     /// client's lease.
     pub(super) async fn recalls(&self, holder: ClientId) -> Served {
-        let heard = Instant::now();
+        let received = Instant::now();
         self.query(|state| state.locks().require_holder(holder)).await?;
-        self.leader.on_holder_heard(holder, heard);
+        self.leader.on_holder_heard(holder, received);
         Ok(MasterReply::Recalls(self.leader.locks.recalls(holder, WAIT).await))
     }
 }

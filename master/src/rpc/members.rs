@@ -16,11 +16,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 /// A master that answers none of this many heartbeats counts as down.
-const HEARTBEATS: u64 = 8;
+const MISSED_HEARTBEATS_MAX: u64 = 8;
 /// How long a master at a new address has to prove its id.
 const IDENTIFY_LIMIT: Duration = Duration::from_millis(800);
 /// How long a change waits for the one before it. Then it is refused.
-const TURN_WITHIN: Duration = Duration::from_secs(3);
+const CHANGE_LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 /// Longest time of a change after the group has begun it.
 const CHANGE_LIMIT: Duration = Duration::from_secs(60);
 /// How long a new master has to catch up. It may get a Raft snapshot with a hundred million files.
@@ -28,7 +28,7 @@ const CATCH_UP_LIMIT: Duration = Duration::from_secs(600);
 /// A new master that does not follow for this long is removed again.
 const SILENT_LIMIT: Duration = Duration::from_secs(10);
 /// How often progress is checked.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 fn refused(why: impl std::fmt::Display) -> Refusal {
     Refusal::new(Code::MastersUnchanged, why)
@@ -39,7 +39,7 @@ impl Rpc {
         self.leader.ensure_linearizable().await?;
         // Each change is checked against the group as the one before has left it. The leader itself also
         // records directories and addresses, which takes a moment.
-        let Ok(_turn) = tokio::time::timeout(TURN_WITHIN, self.master.changes.lock()).await else {
+        let Ok(_turn) = tokio::time::timeout(CHANGE_LOCK_TIMEOUT, self.master.changes.lock()).await else {
             let why = "another change of the masters is under way; `cairn admin status` shows it";
             return deny(Code::MastersUnchanged, why);
         };
@@ -53,7 +53,7 @@ impl Rpc {
     }
 
     /// Like `change_masters`, for clients of earlier builds, which cannot decode `MastersUnchanged`.
-    pub(super) async fn change_masters_as_released(&self, change: MasterChange) -> Served {
+    pub(super) async fn change_masters_for_old_client(&self, change: MasterChange) -> Served {
         match self.change_masters(change, false).await {
             Err(Denied::Refused(Refusal { code: Code::MastersUnchanged, about })) => {
                 deny(Code::BadArgument, about)
@@ -69,23 +69,28 @@ impl Rpc {
         is_enough: impl Fn(&Members) -> bool,
     ) -> Result<Members, Refusal> {
         let began = Instant::now();
-        let limit = Duration::from_millis(HEARTBEATS * RAFT_HEARTBEAT_MS * self.master.time_scale);
+        let limit = Duration::from_millis(MISSED_HEARTBEATS_MAX * RAFT_HEARTBEAT_MS * self.master.time_scale);
         loop {
-            let members = self.leader.members_heard(began.elapsed()).ok_or(Code::NotLeader)?;
+            let members = self.leader.members_within(began.elapsed()).ok_or(Code::NotLeader)?;
             if is_enough(&members) || members.are_live() || began.elapsed() > limit {
                 return Ok(members);
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Waits a moment until a change is allowed.
-    async fn allowed(&self, check: impl Fn(&Members) -> Result<(), String>) -> Result<(), Refusal> {
+    async fn wait_until(&self, check: impl Fn(&Members) -> Result<(), String>) -> Result<(), Refusal> {
         check(&self.members_when(|members| check(members).is_ok()).await?).map_err(refused)
     }
 
     /// Checks that the expected master answers at an address.
-    async fn proves(&self, id: u64, addr: &str, directory: Option<u128>) -> Result<MasterIdentity, Refusal> {
+    async fn identify(
+        &self,
+        id: u64,
+        addr: &str,
+        directory: Option<u128>,
+    ) -> Result<MasterIdentity, Refusal> {
         let silent =
             |error| refused(format!("no master of this cluster answers at {addr} ({error}); start it first"));
         let (_, found) = self.master.peers.identify(addr, IDENTIFY_LIMIT).await.map_err(silent)?;
@@ -104,8 +109,8 @@ impl Rpc {
     }
 
     async fn add_master(&self, id: u64, addr: String, force: bool) -> Result<(), Refusal> {
-        self.allowed(|members| members.can_add(id, &addr, force)).await?;
-        let found = self.proves(id, &addr, None).await?;
+        self.wait_until(|members| members.can_add(id, &addr, force)).await?;
+        let found = self.identify(id, &addr, None).await?;
         if found.leader == Some(id) {
             return Err(refused(format!(
                 "master {id} leads a group of its own: its `initial` must be empty when it is first started. Make its directory anew"
@@ -115,7 +120,7 @@ impl Rpc {
         let node = RaftNode { addr: addr.clone(), directory: found.directory.filter(|_| knows) };
         self.change(ChangeMembers::AddNodes(BTreeMap::from([(id, node)])), true).await?;
         let added = async {
-            self.catches_up(id, &addr).await?;
+            self.wait_for_catch_up(id, &addr).await?;
             self.change(ChangeMembers::AddVoterIds(BTreeSet::from([id])), true).await
         };
         let added = added.await;
@@ -129,16 +134,16 @@ impl Rpc {
     /// `Members::to_promote` picks it.
     pub(super) async fn add_joined(&self, id: u64, addr: String) -> Served {
         self.leader.ensure_linearizable().await?;
-        let Ok(_turn) = tokio::time::timeout(TURN_WITHIN, self.master.changes.lock()).await else {
+        let Ok(_turn) = tokio::time::timeout(CHANGE_LOCK_TIMEOUT, self.master.changes.lock()).await else {
             return deny(Code::MastersUnchanged, "another change is under way; try again");
         };
         // The master may have been removed while this request waited for the lock.
         let is_admitted = self.leader.state().access().masters().any(|(m, _)| m == id);
         require(is_admitted, Code::CredentialRemoved, format_args!("master {id}"))?;
         // Forcing is safe: a non-voter does not affect the quorum.
-        self.allowed(|members| members.can_add(id, &addr, true)).await?;
+        self.wait_until(|members| members.can_add(id, &addr, true)).await?;
         if !members(&self.leader.raft).contains_key(&id) {
-            let directory = self.proves(id, &addr, None).await?.directory;
+            let directory = self.identify(id, &addr, None).await?.directory;
             let node = RaftNode { addr, directory };
             self.change(ChangeMembers::AddNodes(BTreeMap::from([(id, node)])), true).await?;
         }
@@ -154,7 +159,7 @@ impl Rpc {
 
     /// Waits until a new member has applied everything that existed when it was added, and can follow the log
     /// entry by entry.
-    async fn catches_up(&self, id: u64, addr: &str) -> Result<(), Refusal> {
+    async fn wait_for_catch_up(&self, id: u64, addr: &str) -> Result<(), Refusal> {
         let (began, mut heard) = (Instant::now(), Instant::now());
         let there = self.master.status().await.applied;
         loop {
@@ -173,7 +178,7 @@ impl Rpc {
                     "master {id} at {addr} does not catch up: it lacks {lacks} entries"
                 )));
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -195,14 +200,14 @@ impl Rpc {
             // A store that does not answer loses its lease.
             self.wait_until_stores_know_access().await.map_err(|denied| match denied {
                 Denied::Refused(refusal) => refusal,
-                Denied::Elsewhere(elsewhere) => elsewhere.code.into(),
+                Denied::NotServing(elsewhere) => elsewhere.code.into(),
             })?;
         }
         Ok(())
     }
 
     async fn leave_group(&self, id: u64, force: bool) -> Result<(), Refusal> {
-        self.allowed(|members| members.can_remove(id, force)).await?;
+        self.wait_until(|members| members.can_remove(id, force)).await?;
         let ids = BTreeSet::from([id]);
         match self.leader.members().is_some_and(|members| members.can_be_dropped(id)) {
             true => self.change(ChangeMembers::RemoveNodes(ids), true).await,
@@ -211,10 +216,10 @@ impl Rpc {
     }
 
     async fn move_master(&self, id: u64, addr: String, force: bool) -> Result<(), Refusal> {
-        self.allowed(|members| members.can_move(id, &addr)).await?;
+        self.wait_until(|members| members.can_move(id, &addr)).await?;
         let directory = members(&self.leader.raft).get(&id).and_then(|node| node.directory);
         if !force {
-            self.proves(id, &addr, directory).await?;
+            self.identify(id, &addr, directory).await?;
         }
         let node = RaftNode { addr, directory };
         self.master.peers.record(id, &node);
@@ -222,7 +227,7 @@ impl Rpc {
     }
 
     async fn transfer_leader(&self, id: u64) -> Result<(), Refusal> {
-        self.allowed(|members| members.can_take_over(id)).await?;
+        self.wait_until(|members| members.can_take_over(id)).await?;
         match self.leader.offer_leadership(id).await {
             Ok(()) => Ok(()),
             Err(NotOffered::Refused(why)) => Err(refused(why)),

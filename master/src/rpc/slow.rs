@@ -1,6 +1,6 @@
 //! Remembers requests that took long. Other requests cost only two clock reads.
 
-use crate::raft::state_machine::Shared;
+use crate::raft::state_machine::SharedState;
 use crate::server::metrics::variant;
 use common::wire::client_master::MasterRequest;
 use common::wire::slow::{SLOW_KEPT, SLOW_MS, SLOW_REPORTED_KEPT, SlowRequest};
@@ -12,15 +12,15 @@ use std::time::{Duration, Instant};
 
 /// When the steps of a request were done.
 #[derive(Clone, Copy, Debug)]
-pub struct Steps {
+pub struct RequestTimes {
     received: Instant,
     /// When authorization finished, which may take a ReadIndex round.
     permitted: Option<Instant>,
 }
 
-impl Steps {
-    pub fn new(received: Instant) -> Steps {
-        Steps { received, permitted: None }
+impl RequestTimes {
+    pub fn new(received: Instant) -> RequestTimes {
+        RequestTimes { received, permitted: None }
     }
 
     /// Records the end of authorization.
@@ -52,7 +52,7 @@ pub struct SlowRequests {
 
 impl SlowRequests {
     /// Remembers a request that is answered now, if it took long. `body` is its encoded form.
-    pub fn answered(&self, steps: Steps, body: &[u8], state: &Shared) {
+    pub fn answered(&self, steps: RequestTimes, body: &[u8], state: &SharedState) {
         let now = Instant::now();
         let Some(steps) = steps.slow(now) else { return };
         match wire::decode::<MasterRequest>(body) {
@@ -123,12 +123,12 @@ mod tests {
 
     #[test]
     fn only_slow_requests_are_remembered_and_the_latest_replace_the_oldest() {
-        let (slow, state) = (SlowRequests::default(), Shared::default());
+        let (slow, state) = (SlowRequests::default(), SharedState::default());
         let body = wire::encode(&MasterRequest::Stores);
-        slow.answered(Steps::new(Instant::now()), &body, &state);
+        slow.answered(RequestTimes::new(Instant::now()), &body, &state);
         assert!(slow.list().is_empty());
         let Some(received) = Instant::now().checked_sub(Duration::from_secs(1)) else { return };
-        let mut steps = Steps::new(received);
+        let mut steps = RequestTimes::new(received);
         steps.permitted();
         slow.answered(steps, &body, &state);
         let kept = slow.list();

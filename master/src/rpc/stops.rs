@@ -2,7 +2,7 @@
 
 use super::Rpc;
 use super::denied::{Served, deny};
-use crate::server::callers::Connected;
+use crate::server::callers::PeerConn;
 use common::limits::MAINTENANCE_MS_MAX;
 use common::wire::client_master::{MaintenanceItem, MasterReply, MasterRequest, Mutation};
 use common::wire::health::stops::{StopCost, StopVerdict, StopWish};
@@ -22,13 +22,13 @@ pub(super) struct Announcer(Mutex<Option<(RequestId, Instant)>>);
 
 impl Rpc {
     /// Runs a query about stops on another thread, since it examines all sets of stores.
-    async fn judge_stops<T: Send + 'static>(
+    async fn query_stops<T: Send + 'static>(
         &self,
-        concerns_masters: bool,
+        involves_masters: bool,
         ask: impl FnOnce(&Stops) -> Answer<T> + Send + 'static,
     ) -> Served<T> {
         self.leader.ensure_linearizable().await?;
-        let masters = self.members_when(|_| !concerns_masters).await?;
+        let masters = self.members_when(|_| !involves_masters).await?;
         let (state, live) = self.master.live_stores().await?;
         let stops = Stops::new(state, live, masters, self.leader.stamp_ns());
         let answer = tokio::task::spawn_blocking(move || ask(&stops)).await;
@@ -36,7 +36,7 @@ impl Rpc {
     }
 
     pub(super) async fn stops(&self) -> Served {
-        self.judge_stops(true, Stops::all).await.map(MasterReply::Stops)
+        self.query_stops(true, Stops::all).await.map(MasterReply::Stops)
     }
 
     /// Like `stops`, for clients that know only the maintenance of chunkservers.
@@ -45,12 +45,12 @@ impl Rpc {
             Principal::Server(server) => Some(MaintenanceItem { server, left_ms, chunks, at_risk }),
             Principal::Master(_) | Principal::Client(_) => None,
         };
-        let all = self.judge_stops(false, Stops::all).await?;
+        let all = self.query_stops(false, Stops::all).await?;
         Ok(MasterReply::Maintained(all.into_iter().filter_map(item).collect()))
     }
 
     /// Answers `MasterRequest::Stop`.
-    pub(super) async fn stop(&self, caller: &Connected, named: Option<Principal>, wish: StopWish) -> Served {
+    pub(super) async fn stop(&self, caller: &PeerConn, named: Option<Principal>, wish: StopWish) -> Served {
         let who = match (named, caller.peer.identity, wish) {
             (Some(who), ..) => who,
             (None, _, StopWish::Begin { accepts: StopCost::Avoidable, .. }) => {
@@ -70,7 +70,7 @@ impl Rpc {
         // Another leader could allow a stop between the verdict and the entry, so both must be of one term.
         let term = self.leader.begin_if_new().ok_or(Refusal::from(Code::NotLeader))?;
         let is_master = matches!(who, Principal::Master(_));
-        let verdict = self.judge_stops(is_master, move |stops| stops.verdict(who)).await?;
+        let verdict = self.query_stops(is_master, move |stops| stops.verdict(who)).await?;
         // A server that sends the request itself is running, whatever the state says. Maintenance of a server
         // that is already down costs nothing: it only defers repairs.
         let is_stopped = named.is_some() && !is_master && !verdict.is_up;

@@ -46,25 +46,26 @@ impl Meter {
     }
 }
 
-pub struct Connected {
+pub struct PeerConn {
     pub peer: Peer,
     /// The origin of the meter's seconds.
     origin: Instant,
-    used: Mutex<Use>,
+    usage: Mutex<ConnectionUsage>,
 }
 
-struct Use {
+struct ConnectionUsage {
     last: Instant,
     meter: Meter,
     process: Option<Process>,
 }
 
-impl Connected {
+impl PeerConn {
     /// Counts a request.
     pub fn on_request(&self, received: Instant) {
-        let mut used = self.used.lock();
-        used.last = received;
-        used.meter
+        let mut usage = self.usage.lock();
+        usage.last = received;
+        usage
+            .meter
             .add((received - self.origin).as_secs(), Counts { master_requests: 1, ..Counts::default() });
     }
 
@@ -72,14 +73,14 @@ impl Connected {
     pub fn on_activity(&self, Activity { process, counts }: Activity, received: Instant) {
         let [program, host, build] = [process.program, process.host, process.build]
             .map(|text| one_line(&text).chars().take(TEXT_MAX).collect());
-        let mut used = self.used.lock();
-        used.process = Some(Process { program, host, build, pid: process.pid });
-        used.meter.add((received - self.origin).as_secs(), Counts { master_requests: 0, ..counts });
+        let mut usage = self.usage.lock();
+        usage.process = Some(Process { program, host, build, pid: process.pid });
+        usage.meter.add((received - self.origin).as_secs(), Counts { master_requests: 0, ..counts });
     }
 
     /// The time since its last request, in milliseconds.
     pub fn idle_ms(&self) -> u64 {
-        self.used.lock().last.elapsed().as_millis() as u64
+        self.usage.lock().last.elapsed().as_millis() as u64
     }
 
     /// The caller's address, without the port.
@@ -106,45 +107,46 @@ impl Connected {
 /// All connections.
 pub struct Callers {
     origin: Instant,
-    known: Mutex<Known>,
+    table: Mutex<ConnectionTable>,
 }
 
 #[derive(Default)]
-struct Known {
+struct ConnectionTable {
     next: u64,
     /// The open connections, oldest first.
-    all: BTreeMap<u64, Arc<Connected>>,
+    all: BTreeMap<u64, Arc<PeerConn>>,
     /// The load of connections that have just ended. A script can overload the masters with short connections alone.
     ended: BTreeMap<(Option<Principal>, String), Meter>,
 }
 
 /// Guard that keeps a connection in `Callers` until it is dropped.
-pub struct Listed {
+pub struct ConnectionGuard {
     callers: Arc<Callers>,
     number: u64,
-    pub connected: Arc<Connected>,
+    pub connected: Arc<PeerConn>,
 }
 
 impl Default for Callers {
     fn default() -> Callers {
-        Callers { origin: Instant::now(), known: Mutex::default() }
+        Callers { origin: Instant::now(), table: Mutex::default() }
     }
 }
 
 impl Callers {
-    pub fn add(self: &Arc<Callers>, peer: &Peer) -> Listed {
-        let used = Mutex::new(Use { last: Instant::now(), meter: Meter::default(), process: None });
-        let connected = Arc::new(Connected { peer: peer.clone(), origin: self.origin, used });
-        let mut known = self.known.lock();
-        let number = known.next;
-        known.next += 1;
-        known.all.insert(number, connected.clone());
-        Listed { callers: self.clone(), number, connected }
+    pub fn add(self: &Arc<Callers>, peer: &Peer) -> ConnectionGuard {
+        let usage =
+            Mutex::new(ConnectionUsage { last: Instant::now(), meter: Meter::default(), process: None });
+        let connected = Arc::new(PeerConn { peer: peer.clone(), origin: self.origin, usage });
+        let mut table = self.table.lock();
+        let number = table.next;
+        table.next += 1;
+        table.all.insert(number, connected.clone());
+        ConnectionGuard { callers: self.clone(), number, connected }
     }
 
     /// The number of connections without a certificate.
     pub fn plain_count(&self) -> usize {
-        self.known
+        self.table
             .lock()
             .all
             .values()
@@ -154,9 +156,9 @@ impl Callers {
 
     /// The oldest connections without a certificate, as many as fit into a reply.
     pub fn plain(&self) -> Vec<PlainCaller> {
-        let known = self.known.lock();
-        let plain = known.all.values().filter(|connected| connected.peer.identity == PeerIdentity::Open);
-        let shown = |connected: &Arc<Connected>| PlainCaller {
+        let table = self.table.lock();
+        let plain = table.all.values().filter(|connected| connected.peer.identity == PeerIdentity::Open);
+        let shown = |connected: &Arc<PeerConn>| PlainCaller {
             addr: connected.addr(),
             caller: connected.peer.caller.clone(),
             idle_ms: connected.idle_ms(),
@@ -166,18 +168,18 @@ impl Callers {
 
     /// The busiest clients, without their names.
     pub fn clients(&self, now: Instant) -> Vec<ClientLoad> {
-        let (known, second) = (self.known.lock(), (now - self.origin).as_secs());
+        let (table, second) = (self.table.lock(), (now - self.origin).as_secs());
         let mut sums = BTreeMap::<_, (u32, Counts)>::new();
         let mut add = |key, connections, counts| {
             let sum = sums.entry(key).or_default();
             *sum = (sum.0 + connections, sum.1.plus(counts));
         };
-        for connected in known.all.values() {
-            let (Some(client), used) = (connected.client(), connected.used.lock()) else { continue };
-            add((client, used.process.clone()), 1, used.meter.before(second));
+        for connected in table.all.values() {
+            let (Some(client), usage) = (connected.client(), connected.usage.lock()) else { continue };
+            add((client, usage.process.clone()), 1, usage.meter.before(second));
         }
         for (client, meter) in
-            known.ended.iter().filter(|(_, meter)| meter.before(second) != Counts::default())
+            table.ended.iter().filter(|(_, meter)| meter.before(second) != Counts::default())
         {
             add((client.clone(), None), 0, meter.before(second));
         }
@@ -196,19 +198,19 @@ impl Callers {
     }
 }
 
-impl Drop for Listed {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
-        let (mut known, now) = (self.callers.known.lock(), self.callers.origin.elapsed().as_secs());
-        known.all.remove(&self.number);
+        let (mut table, now) = (self.callers.table.lock(), self.callers.origin.elapsed().as_secs());
+        table.all.remove(&self.number);
         let Some(client) = self.connected.client() else { return };
-        if known.ended.len() >= ENDED_MAX && !known.ended.contains_key(&client) {
-            known.ended.retain(|_, meter| !meter.is_over(now));
-            if known.ended.len() >= ENDED_MAX {
+        if table.ended.len() >= ENDED_MAX && !table.ended.contains_key(&client) {
+            table.ended.retain(|_, meter| !meter.is_over(now));
+            if table.ended.len() >= ENDED_MAX {
                 return;
             }
         }
-        let sum = known.ended.entry(client).or_default();
-        self.connected.used.lock().meter.0.iter().for_each(|(second, counts)| sum.add(*second, *counts));
+        let sum = table.ended.entry(client).or_default();
+        self.connected.usage.lock().meter.0.iter().for_each(|(second, counts)| sum.add(*second, *counts));
     }
 }
 

@@ -14,7 +14,7 @@ pub struct Contacts {
     /// When another master last called, in milliseconds after `started`.
     called_ms: AtomicU64,
     /// When a leader last called, in milliseconds after `started`.
-    led_ms: AtomicU64,
+    leader_called_ms: AtomicU64,
     /// Whether this master has never voted, and so cannot have granted a lease.
     is_new: bool,
     time_scale: u64,
@@ -22,7 +22,7 @@ pub struct Contacts {
 
 impl Contacts {
     pub fn new(started: Instant, is_new: bool, time_scale: u64) -> Contacts {
-        Contacts { started, called_ms: 0.into(), led_ms: 0.into(), is_new, time_scale }
+        Contacts { started, called_ms: 0.into(), leader_called_ms: 0.into(), is_new, time_scale }
     }
 
     /// Records a Raft call from another master.
@@ -30,13 +30,13 @@ impl Contacts {
         let now_ms = self.started.elapsed().as_millis() as u64;
         self.called_ms.store(now_ms, Ordering::Relaxed);
         if is_leader {
-            self.led_ms.store(now_ms, Ordering::Relaxed);
+            self.leader_called_ms.store(now_ms, Ordering::Relaxed);
         }
     }
 
     /// A restarted master does not vote within the longest election timeout, because the leader that it
     /// followed may still rely on it.
-    pub fn votes(&self) -> bool {
+    pub fn may_vote(&self) -> bool {
         let quiet = Duration::from_millis((ELECTION_MS_MAX + VOTE_MARGIN_MS) * self.time_scale);
         self.is_new || self.started.elapsed() >= quiet
     }
@@ -54,7 +54,7 @@ impl Contacts {
 
     /// How long no leader has called.
     pub fn leader_silence(&self) -> Duration {
-        self.since(&self.led_ms)
+        self.since(&self.leader_called_ms)
     }
 
     fn since(&self, ms: &AtomicU64) -> Duration {

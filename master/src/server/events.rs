@@ -1,6 +1,6 @@
 //! Records events: in the masters' state, and in the log of the leader's process, where they have the target `audit`.
 
-use super::{LOG_KEPT_BYTES, Master};
+use super::{LOG_RESERVED_BYTES, Master};
 use common::Feature;
 use common::wire::health::events::{EventKind, Note};
 use master_core::events::Events;
@@ -30,7 +30,7 @@ fn log(note: &Note) {
 impl Master {
     /// Whether events can enter the masters' state now. Otherwise only the log of this process has them.
     pub fn keeps_events(&self) -> bool {
-        let has_space = !self.disk_space.is_short() || self.disk_space.log_left() >= LOG_KEPT_BYTES;
+        let has_space = !self.disk_space.is_short() || self.disk_space.log_left() >= LOG_RESERVED_BYTES;
         has_space && self.leader.state().has(Feature::Events)
     }
 
@@ -45,7 +45,7 @@ impl Master {
     }
 
     /// Like `record`, but in the background.
-    pub fn record_soon(self: &Arc<Self>, note: Note) {
+    pub fn record_in_background(self: &Arc<Self>, note: Note) {
         let master = self.clone();
         tokio::spawn(async move { master.record(note, None).await });
     }

@@ -1,7 +1,7 @@
 //! When and from where each member last used this master, and by which certificate. Only the leader's record is of
 //! interest, since all members call the leader.
 
-use super::callers::Connected;
+use super::callers::PeerConn;
 use common::wire::access::MemberItem;
 use common::{PeerIdentity, Principal, PublicKey};
 use parking_lot::Mutex;
@@ -10,11 +10,11 @@ use std::sync::Arc;
 
 /// The last connection of each member, which may have ended.
 #[derive(Default)]
-pub struct LastUses(Mutex<BTreeMap<Principal, Arc<Connected>>>);
+pub struct LastUses(Mutex<BTreeMap<Principal, Arc<PeerConn>>>);
 
 impl LastUses {
     /// Adds a connection, if the caller is a member.
-    pub fn add(&self, connected: &Arc<Connected>) {
+    pub fn add(&self, connected: &Arc<PeerConn>) {
         if let PeerIdentity::Member { who, .. } = connected.peer.identity {
             self.0.lock().insert(who, connected.clone());
         }

@@ -9,12 +9,12 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-/// For this long all samples are kept, and after that one of `THINNED`. An hour then takes 80 KB a store
+/// For this long all samples are kept, and after that one of `DOWNSAMPLING_FACTOR`. An hour then takes 80 KB a store
 /// instead of 260.
-const ALL_FOR: Duration = Duration::from_secs(600);
-const THINNED: u64 = 6;
+const FULL_RESOLUTION_FOR: Duration = Duration::from_secs(600);
+const DOWNSAMPLING_FACTOR: u64 = 6;
 /// Maximum age of a sample.
-const KEPT_FOR: Duration = Duration::from_millis(FIGURES_KEPT_MS);
+const RETENTION: Duration = Duration::from_millis(FIGURES_KEPT_MS);
 
 /// A report of a store.
 struct Sample {
@@ -28,9 +28,9 @@ struct Sample {
 
 /// The reports of each store, oldest first.
 #[derive(Default)]
-pub struct Histories(Mutex<BTreeMap<StoreId, VecDeque<Sample>>>);
+pub struct LoadHistories(Mutex<BTreeMap<StoreId, VecDeque<Sample>>>);
 
-impl Histories {
+impl LoadHistories {
     /// Adds what a store has reported now.
     pub fn add(&self, store: StoreId, figures: StoreFigures, scrub_per_mille: Option<u16>, now: Instant) {
         let mut stores = self.0.lock();
@@ -44,15 +44,17 @@ impl Histories {
         samples.push_back(Sample { number, at: now, figures, scrub_per_mille });
         samples.retain(|sample| {
             let age = now.duration_since(sample.at);
-            age < ALL_FOR || age < KEPT_FOR && sample.number.is_multiple_of(THINNED)
+            age < FULL_RESOLUTION_FOR || age < RETENTION && sample.number.is_multiple_of(DOWNSAMPLING_FACTOR)
         });
     }
 
     /// The last reports of these stores on their scrub.
-    pub fn scrubs(&self, now: Instant, is_asked: impl Fn(StoreId) -> bool) -> Vec<StoreScrub> {
+    pub fn scrubs(&self, now: Instant, is_selected: impl Fn(StoreId) -> bool) -> Vec<StoreScrub> {
         let stores = self.0.lock();
-        let last =
-            stores.iter().filter(|(id, _)| is_asked(**id)).filter_map(|(id, all)| Some((*id, all.back()?)));
+        let last = stores
+            .iter()
+            .filter(|(id, _)| is_selected(**id))
+            .filter_map(|(id, all)| Some((*id, all.back()?)));
         let scrub = |(store, Sample { at, figures, scrub_per_mille, .. }): (StoreId, &Sample)| StoreScrub {
             store,
             scrubbed_ms: figures.scrubbed_ms.saturating_add(now.duration_since(*at).as_millis() as u64),
@@ -120,7 +122,7 @@ mod tests {
 
     #[test]
     fn an_hour_is_kept_and_the_last_minutes_in_full() {
-        let (histories, began) = (Histories::default(), Instant::now());
+        let (histories, began) = (LoadHistories::default(), Instant::now());
         let (every, store) = (Duration::from_millis(FIGURES_MS), StoreId(1));
         let now = began + every * 1500;
         for n in 0..=1500 {
@@ -132,7 +134,7 @@ mod tests {
         let samples = &found[0].samples;
         assert_eq!(samples[0], (FIGURES_MS / 2, figures(1500)));
         assert!(samples.iter().is_sorted_by_key(|(age, _)| *age));
-        let recent = samples.iter().filter(|(age, _)| *age < ALL_FOR.as_millis() as u64).count();
+        let recent = samples.iter().filter(|(age, _)| *age < FULL_RESOLUTION_FOR.as_millis() as u64).count();
         assert_eq!((recent, samples.len()), (120, 120 + 100));
         assert!(samples.iter().all(|(age, figures)| age / FIGURES_MS == 1500 - figures.reads));
         let later = histories.after(samples[9].0, u32::MAX, now + every / 2, |_| true);
@@ -144,7 +146,7 @@ mod tests {
 
     #[test]
     fn the_time_since_a_scrub_goes_on_after_the_report() {
-        let (histories, began) = (Histories::default(), Instant::now());
+        let (histories, began) = (LoadHistories::default(), Instant::now());
         for (store, scrubbed_ms) in [(1, 500), (2, 7)] {
             let figures = StoreFigures { scrubbed_ms, scrub_period_ms: 9, ..StoreFigures::default() };
             histories.add(StoreId(store), figures, Some(40), began);
@@ -158,7 +160,7 @@ mod tests {
 
     #[test]
     fn a_long_answer_ends_at_the_same_age_for_all_stores() {
-        let (histories, began) = (Histories::default(), Instant::now());
+        let (histories, began) = (LoadHistories::default(), Instant::now());
         let (every, stores) = (Duration::from_millis(FIGURES_MS), 1 + FIGURES_SAMPLES_MAX as u32 / 100);
         for n in 0..110 {
             (0..stores).for_each(|store| histories.add(StoreId(store), figures(1), None, began + every * n));

@@ -14,7 +14,7 @@ pub async fn run_round(conversions: &mut Conversions, news: StripNews, leader: &
         }
     }
     conversions.search(leader.now(), wall_ns(), &leader.state());
-    *leader.waiting_for_strips.lock() = conversions.waiting();
+    *leader.awaiting_conversion.lock() = conversions.waiting();
     loop {
         let next = conversions.next(leader.now(), wall_ns(), &leader.state());
         let Some(command) = next else { return };

@@ -15,11 +15,11 @@ use std::time::{Duration, Instant};
 const TICK: Duration = Duration::from_millis(50);
 /// The next leader must answer within `HANDOVER_MS` divided by this. If all disks are slow, another leader does
 /// no better.
-const PROMPT: u32 = 4;
+const LATENCY_DIVISOR: u32 = 4;
 /// How often a master with a full disk retries to reserve space.
-const ROOM_TICK: Duration = Duration::from_secs(1);
+const DISK_SPACE_TICK: Duration = Duration::from_secs(1);
 /// A master without space that becomes leader again does not hand over for this time.
-const OFFER_AGAIN: Duration = Duration::from_secs(60);
+const OFFER_COOLDOWN: Duration = Duration::from_secs(60);
 /// How long a leader that stops waits for its successor.
 const LEAVE_LIMIT: Duration = Duration::from_millis(1000);
 
@@ -35,7 +35,9 @@ pub async fn watch(leader: Arc<Leader>, watchdog: Arc<DiskWatchdog>, time_scale:
             continue;
         }
         let fastest = leader.followers.fastest(now);
-        let Some((to, answers)) = fastest.filter(|(_, answers)| *answers < late / PROMPT) else { continue };
+        let Some((to, answers)) = fastest.filter(|(_, answers)| *answers < late / LATENCY_DIVISOR) else {
+            continue;
+        };
         match leader.offer_leadership(to).await {
             Ok(()) => {}
             Err(NotOffered::Refused(_)) => continue,
@@ -47,21 +49,21 @@ pub async fn watch(leader: Arc<Leader>, watchdog: Arc<DiskWatchdog>, time_scale:
 
 /// While the disk is full, retries to reserve space and offers leadership to another master. That master's
 /// disk may be full too, so the offer is not repeated for a while.
-pub async fn watch_room(leader: Arc<Leader>, room: Arc<DiskSpace>, log: LogStore) {
+pub async fn watch_disk_space(leader: Arc<Leader>, disk_space: Arc<DiskSpace>, log: LogStore) {
     let mut offered: Option<Instant> = None;
     loop {
-        tokio::time::sleep(ROOM_TICK).await;
-        let Some(short_for) = room.short_for() else { continue };
-        let (again, log) = (room.clone(), log.clone());
+        tokio::time::sleep(DISK_SPACE_TICK).await;
+        let Some(short_for) = disk_space.short_for() else { continue };
+        let (again, log) = (disk_space.clone(), log.clone());
         let looked = tokio::task::spawn_blocking(move || {
             log.prepare_segment();
-            again.take_again();
+            again.retry_reservation();
         });
         if looked.await.is_err() {
             return;
         }
-        let may_offer = offered.is_none_or(|at| at.elapsed() >= OFFER_AGAIN);
-        if room.short_for().is_none() || leader.leading_term().is_none() || !may_offer {
+        let may_offer = offered.is_none_or(|at| at.elapsed() >= OFFER_COOLDOWN);
+        if disk_space.short_for().is_none() || leader.leading_term().is_none() || !may_offer {
             continue;
         }
         let Some((to, _)) = leader.followers.fastest(Instant::now()) else { continue };

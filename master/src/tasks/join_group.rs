@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Pause between two requests.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long the masters have for one answer.
 const LIMIT: Duration = Duration::from_secs(10);
 
@@ -34,6 +34,6 @@ pub async fn join_group(master: Arc<Master>) {
             tracing::warn!(%why, "the other masters have not added this master yet: asking again");
             last = why;
         }
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How often the other masters are asked, and how long each may take.
-const EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The states of the masters are compared once in this many rounds.
 const COMPARE_ROUNDS: u64 = 10;
 /// How long masters that have joined have to become voters. After that, the leader tries again.
@@ -24,17 +24,17 @@ const PROMOTE_LIMIT: Duration = Duration::from_secs(10);
 
 /// The problems that were logged last, so that each is logged once.
 #[derive(Default)]
-struct Logged {
+struct LoggedProblems {
     clocks: BTreeSet<u64>,
     own: bool,
 }
 
 pub async fn watch(master: Arc<Master>) {
     let mut conns: BTreeMap<u64, Conn> = BTreeMap::new();
-    let (mut logged, mut own_address) = (Logged::default(), OwnAddress::default());
+    let (mut logged, mut own_address) = (LoggedProblems::default(), OwnAddress::default());
     let mut round = 0u64;
     loop {
-        tokio::time::sleep(EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         round += 1;
         let members = members(&master.leader.raft);
         for (id, node) in &members {
@@ -45,18 +45,18 @@ pub async fn watch(master: Arc<Master>) {
             !conn.is_closed() && master.peers.may_use(*id, conn) && is_at(conn.addr())
         });
         let others = members.keys().filter(|id| **id != master.id);
-        let asked = others.map(|id| {
+        let requests = others.map(|id| {
             let (conn, peers) = (conns.get(id).cloned(), &master.peers);
             async move {
                 let (conn, found) = match conn {
-                    Some(conn) => (conn.clone(), conn.identify(EVERY).await.ok()?),
-                    None => peers.dial(*id, EVERY).await.ok()?,
+                    Some(conn) => (conn.clone(), conn.identify(POLL_INTERVAL).await.ok()?),
+                    None => peers.dial(*id, POLL_INTERVAL).await.ok()?,
                 };
                 Some((*id, conn, found))
             }
         });
-        let answers: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
-        compare_own(&master, answers.iter().map(|(_, _, found)| found), &mut logged.own);
+        let answers: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
+        check_own_id(&master, answers.iter().map(|(_, _, found)| found), &mut logged.own);
         if master.leader.leading_term().is_some() {
             compare_clocks(&master, answers.iter().map(|(_, _, found)| found), &mut logged.clocks);
             find_full_disks(&master, answers.iter().map(|(id, conn, _)| (*id, conn.clone()))).await;
@@ -74,7 +74,7 @@ pub async fn watch(master: Arc<Master>) {
 }
 
 /// Logs an error if the other masters know a different master by this one's id.
-fn compare_own<'a>(master: &Master, others: impl Iterator<Item = &'a MasterIdentity>, logged: &mut bool) {
+fn check_own_id<'a>(master: &Master, others: impl Iterator<Item = &'a MasterIdentity>, logged: &mut bool) {
     let own = master.identity();
     let refused = others
         // A master that has not caught up may know an earlier master with this id.
@@ -114,12 +114,12 @@ fn compare_clocks<'a>(
 
 /// Asks the other masters whether their disks have space.
 async fn find_full_disks(master: &Master, others: impl Iterator<Item = (u64, Conn)>) {
-    let asked = others.map(|(id, conn)| async move {
-        let answer = conn.call::<_, MasterReply>(&MasterRequest::HasSpace, 0, vec![], EVERY).await;
+    let requests = others.map(|(id, conn)| async move {
+        let answer = conn.call::<_, MasterReply>(&MasterRequest::HasSpace, 0, vec![], POLL_INTERVAL).await;
         matches!(answer, Ok((MasterReply::Refused { code: Code::MasterFull, .. }, _))).then_some(id)
     });
     let own = Some(master.id).filter(|_| master.disk_space.is_short());
-    let full = join_all(asked).await.into_iter().flatten().chain(own).collect();
+    let full = join_all(requests).await.into_iter().flatten().chain(own).collect();
     master.leader.observations.on_full_disks(full);
 }
 
@@ -180,7 +180,7 @@ async fn record(master: &Master, answers: &[(u64, Conn, MasterIdentity)], own_ad
         // The recorded address may be another name for the one that this master listens on.
         let reached = match node.addr == own.listen {
             true => Reached::Itself,
-            false => match master.peers.identify(&node.addr, EVERY).await {
+            false => match master.peers.identify(&node.addr, POLL_INTERVAL).await {
                 Ok((_, found)) if found.id == own.id && found.directory == own.directory => Reached::Itself,
                 Ok(_) => Reached::Another,
                 Err(NetError::Refused { refusal, .. }) if refusal.code == Code::WrongCluster => {
@@ -203,5 +203,5 @@ async fn record(master: &Master, answers: &[(u64, Conn, MasterIdentity)], own_ad
     }
     // Without a majority nothing is decided, and the next round tries again.
     let change = master.leader.raft.change_membership(ChangeMembers::SetNodes(changed), true);
-    let _ = tokio::time::timeout(EVERY, change).await;
+    let _ = tokio::time::timeout(POLL_INTERVAL, change).await;
 }

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// How often the leader checks whether space has to be reclaimed.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long it takes until the space of deleted trash is counted. More trash is deleted only then.
 const SPACE_COUNTED_AFTER: Duration = Duration::from_millis(1700);
 /// Pause before continuing a search that has found no trash to delete.
@@ -27,7 +27,7 @@ pub async fn run(master: Arc<Master>) {
     let (mut search, mut search_at) = (CrowdedSearch::default(), Instant::now());
     let mut recorded: Option<Instant> = None;
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let Some(term) = leader.begin_if_new() else {
             search = CrowdedSearch::default();
             leader.useless_trash_ns.store(0, Ordering::Relaxed);

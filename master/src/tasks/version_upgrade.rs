@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How often the other masters are asked, and how long each may take.
-const EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until the latest version is in effect that this master may use.
 pub async fn raise(master: Arc<Master>) {
-    let mut told = None;
+    let mut logged = None;
     loop {
-        tokio::time::sleep(EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let hold = master.leader.state().rules();
         if hold >= master.rules {
             return;
@@ -23,23 +23,24 @@ pub async fn raise(master: Arc<Master>) {
         let Some(term) = master.leader.leading_term() else { continue };
         let masters = master.status().await.masters;
         let others = masters.iter().filter(|(id, _, _)| *id != master.id);
-        let asked = others.map(|(id, addr, votes)| async { (*id, *votes, known_to(&master, addr).await) });
+        let requests =
+            others.map(|(id, addr, votes)| async { (*id, *votes, max_version_of(&master, addr).await) });
         // `None` if a voting master does not answer: it may be down for an upgrade.
-        let (least, of) = rules_of_all((master.id, master.rules), &join_all(asked).await);
+        let (least, of) = rules_of_all((master.id, master.rules), &join_all(requests).await);
         let number = least.unwrap_or(0).min(master.rules);
         if number > hold {
             // Without a majority nothing is decided, and the next round tries again.
             if master.leader.propose(Command::Rules { number }, Some(term)).await.is_ok() {
                 tracing::info!(number, "all masters support this version of the rules: it is in effect now");
             }
-        } else if told.replace((least, of)) != Some((least, of)) {
+        } else if logged.replace((least, of)) != Some((least, of)) {
             tracing::info!(hold, latest = master.rules, master = of, knows = ?least, "a master does not support the latest version of the rules yet");
         }
     }
 }
 
 /// The latest state machine version that another master may use.
-async fn known_to(master: &Master, addr: &str) -> Option<u16> {
-    let (conn, _) = master.peers.identify(addr, EVERY).await.ok()?;
-    Some(conn.status(EVERY).await?.rules.1)
+async fn max_version_of(master: &Master, addr: &str) -> Option<u16> {
+    let (conn, _) = master.peers.identify(addr, POLL_INTERVAL).await.ok()?;
+    Some(conn.status(POLL_INTERVAL).await?.rules.1)
 }

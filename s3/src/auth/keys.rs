@@ -1,7 +1,7 @@
 //! The gateway's cache of the S3 keys. A stale cache refuses all requests, so a removed key stops working
 //! everywhere.
 
-use crate::http::error::{Kind, Result, shown};
+use crate::http::error::{Kind, Result, quoted};
 use client::Client;
 use client::objects::S3Key;
 use std::collections::BTreeMap;
@@ -22,41 +22,41 @@ const UNKNOWN_WAIT_MAX: Duration = Duration::from_secs(5);
 /// How much of an unknown ID is logged. It can be a secret in the wrong place.
 const SHOWN_BYTES_MAX: usize = 6;
 
-struct List {
+struct KeyList {
     by_id: BTreeMap<String, Arc<S3Key>>,
     /// When the fetch of this list began.
-    asked: Instant,
+    fetched_at: Instant,
     /// Why the last fetch has failed, if so.
     failure: Option<String>,
 }
 
-impl List {
-    async fn fetch(client: &Client) -> client::Result<List> {
-        let asked = Instant::now();
+impl KeyList {
+    async fn fetch(client: &Client) -> client::Result<KeyList> {
+        let fetched_at = Instant::now();
         let by_id = client.s3_keys().await?.into_iter().map(|key| (key.id.clone(), Arc::new(key))).collect();
-        Ok(List { by_id, asked, failure: None })
+        Ok(KeyList { by_id, fetched_at, failure: None })
     }
 }
 
 pub struct Keys {
-    list: watch::Sender<List>,
+    list: watch::Sender<KeyList>,
     /// Triggers an early fetch.
-    wanted: Notify,
+    refresh_requested: Notify,
 }
 
 impl Keys {
     pub async fn fetch(client: &Client) -> client::Result<Keys> {
-        Ok(Keys { list: watch::Sender::new(List::fetch(client).await?), wanted: Notify::new() })
+        Ok(Keys { list: watch::Sender::new(KeyList::fetch(client).await?), refresh_requested: Notify::new() })
     }
 
     /// Keeps the list fresh, for ever.
-    pub async fn follow(&self, client: &Client) {
+    pub async fn refresh_forever(&self, client: &Client) {
         loop {
             sleep(PAUSE_MIN).await;
             let has_failed = self.list.borrow().failure.is_some();
             let pause = if has_failed { Duration::from_secs(1) } else { FETCH_EVERY - PAUSE_MIN };
-            let _ = timeout(pause, self.wanted.notified()).await;
-            match List::fetch(client).await {
+            let _ = timeout(pause, self.refresh_requested.notified()).await;
+            match KeyList::fetch(client).await {
                 Ok(list) => drop(self.list.send_replace(list)),
                 Err(error) => {
                     if !has_failed {
@@ -74,13 +74,13 @@ impl Keys {
             return Ok(key);
         }
         let (now, mut lists) = (Instant::now(), self.list.subscribe());
-        self.wanted.notify_one();
-        let is_fresh = timeout(UNKNOWN_WAIT_MAX, lists.wait_for(|list| list.asked >= now)).await.is_ok();
+        self.refresh_requested.notify_one();
+        let is_fresh = timeout(UNKNOWN_WAIT_MAX, lists.wait_for(|list| list.fetched_at >= now)).await.is_ok();
         self.find(id)?.ok_or_else(|| match is_fresh {
             true => Kind::InvalidAccessKeyId.because(format!(
                 "this gateway has no S3 key with this ID, which begins with {}; `cairn admin client list` \
                  shows the S3 keys",
-                shown(&id[..id.floor_char_boundary(SHOWN_BYTES_MAX)])
+                quoted(&id[..id.floor_char_boundary(SHOWN_BYTES_MAX)])
             )),
             false => {
                 Kind::ServiceUnavailable.because("the S3 key is not known, and the masters do not answer")
@@ -97,7 +97,7 @@ impl Keys {
     /// The S3 key with this ID, without waiting for a new list.
     pub fn find(&self, id: &str) -> Result<Option<Arc<S3Key>>> {
         let list = self.list.borrow();
-        if list.asked.elapsed() > AGE_MAX {
+        if list.fetched_at.elapsed() > AGE_MAX {
             // Unauthenticated callers see this message, so the cause is only in the log.
             return Err(Kind::ServiceUnavailable.because("the gateway cannot fetch the S3 keys; see its log"));
         }
@@ -107,7 +107,7 @@ impl Keys {
     pub fn why_not_ready(&self) -> Option<String> {
         let list = self.list.borrow();
         let (age, cause) =
-            (list.asked.elapsed(), list.failure.as_deref().unwrap_or("the masters do not answer"));
+            (list.fetched_at.elapsed(), list.failure.as_deref().unwrap_or("the masters do not answer"));
         let is_old = list.failure.is_some() || age > READY_AGE_MAX;
         is_old.then(|| format!("the gateway's S3 keys are {} s old: {cause}", age.as_secs()))
     }
@@ -120,27 +120,27 @@ mod tests {
 
     #[tokio::test]
     async fn a_list_that_is_older_than_30_seconds_refuses_every_request() {
-        let keys_of = |asked| {
+        let keys_of = |fetched_at| {
             let (name, id, secret) = ("name".into(), "known".into(), Secret(vec![]));
             let key = S3Key { client: ClientNumber(1), name, id, secret, write: true };
-            let list = List { by_id: [(key.id.clone(), Arc::new(key))].into(), asked, failure: None };
-            Keys { list: watch::Sender::new(list), wanted: Notify::new() }
+            let list = KeyList { by_id: [(key.id.clone(), Arc::new(key))].into(), fetched_at, failure: None };
+            Keys { list: watch::Sender::new(list), refresh_requested: Notify::new() }
         };
         let old = keys_of(Instant::now() - Duration::from_millis(30_001));
         for id in ["known", "unknown"] {
             assert_eq!(old.get(id).await.unwrap_err().kind, Kind::ServiceUnavailable);
         }
-        let asked = Instant::now() - Duration::from_secs(29);
-        let is_served = keys_of(asked).get("known").await.is_ok();
+        let fetched_at = Instant::now() - Duration::from_secs(29);
+        let is_served = keys_of(fetched_at).get("known").await.is_ok();
         // On a busy machine, the last second can pass meanwhile.
-        assert!(is_served || asked.elapsed() > Duration::from_secs(30));
+        assert!(is_served || fetched_at.elapsed() > Duration::from_secs(30));
     }
 
     #[tokio::test]
     async fn a_secret_in_the_place_of_an_id_is_not_repeated() {
-        let asked = Instant::now() + Duration::from_secs(3600);
-        let list = watch::Sender::new(List { by_id: BTreeMap::new(), asked, failure: None });
-        let error = Keys { list, wanted: Notify::new() }.get("begins-hidden").await.unwrap_err();
+        let fetched_at = Instant::now() + Duration::from_secs(3600);
+        let list = watch::Sender::new(KeyList { by_id: BTreeMap::new(), fetched_at, failure: None });
+        let error = Keys { list, refresh_requested: Notify::new() }.get("begins-hidden").await.unwrap_err();
         assert_eq!(error.kind, Kind::InvalidAccessKeyId);
         assert!(!error.message.contains("hidden"), "{error}");
     }

@@ -3,7 +3,7 @@
 mod v2;
 pub mod v4;
 
-pub use v2::too_weak;
+pub use v2::needs_v4;
 pub use v4::ChunkSigner;
 
 use crate::http::error::{Error, Kind, Result};
@@ -26,14 +26,14 @@ pub enum Payload {
 }
 
 /// A signature that is well-formed and not expired, but not verified yet.
-pub enum Claim {
-    V2(v2::Claim),
-    V4(v4::Claim),
+pub enum Signature {
+    V2(v2::Signature),
+    V4(v4::Signature),
 }
 
-impl Claim {
+impl Signature {
     /// Whether the head of a request has a signature, right or wrong.
-    pub fn is_in(head: &Head) -> bool {
+    pub fn is_present(head: &Head) -> bool {
         head.header("authorization")
             .or(head.param("X-Amz-Algorithm"))
             .or(head.param("AWSAccessKeyId"))
@@ -41,12 +41,12 @@ impl Claim {
     }
 
     /// Takes the signature out of a request. `now` is in seconds since 1970.
-    pub fn take(head: &mut Head, now: u64) -> Result<Claim> {
+    pub fn take(head: &mut Head, now: u64) -> Result<Signature> {
         let has = |name| head.param(name).is_some();
         match (head.header("authorization"), has("X-Amz-Algorithm"), has("AWSAccessKeyId")) {
-            (Some(_), false, false) => v4::Claim::of_header(head, now).map(Claim::V4),
-            (None, true, false) => v4::Claim::of_url(head, now).map(Claim::V4),
-            (None, false, true) => v2::Claim::of_url(head, now).map(Claim::V2),
+            (Some(_), false, false) => v4::Signature::of_header(head, now).map(Signature::V4),
+            (None, true, false) => v4::Signature::of_url(head, now).map(Signature::V4),
+            (None, false, true) => v2::Signature::of_url(head, now).map(Signature::V2),
             (None, false, false) => Err(Kind::AccessDenied.because(
                 "the request is not signed, and this gateway has no public objects; `cairn admin client add --s3` \
                  makes an S3 key",
@@ -57,16 +57,16 @@ impl Claim {
 
     pub fn key_id(&self) -> &str {
         match self {
-            Claim::V2(claim) => &claim.key_id,
-            Claim::V4(claim) => &claim.key_id,
+            Signature::V2(claim) => &claim.key_id,
+            Signature::V4(claim) => &claim.key_id,
         }
     }
 
     /// Compares the signature with the one that the secret makes.
     pub fn verify(&self, head: &Head, target: &Target, secret: &[u8]) -> Result<Payload> {
         match self {
-            Claim::V2(claim) => claim.verify(head, target, secret).map(|()| Payload::Unsigned),
-            Claim::V4(claim) => claim.verify(head, secret),
+            Signature::V2(claim) => claim.verify(head, target, secret).map(|()| Payload::Unsigned),
+            Signature::V4(claim) => claim.verify(head, secret),
         }
     }
 }

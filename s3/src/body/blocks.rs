@@ -7,15 +7,15 @@ use std::sync::Mutex;
 
 pub const BLOCK_BYTES: usize = WRITE_BYTES_MAX;
 /// Number of unused buffers that are kept.
-const KEPT_MAX: usize = 32;
+const POOLED_MAX: usize = 32;
 
-static KEPT: Mutex<Vec<Vec<u8>>> = Mutex::new(vec![]);
+static POOL: Mutex<Vec<Vec<u8>>> = Mutex::new(vec![]);
 
 pub struct Block(Vec<u8>);
 
 impl Block {
     pub fn empty() -> Block {
-        let kept = KEPT.lock().expect("never poisoned").pop();
+        let kept = POOL.lock().expect("never poisoned").pop();
         Block(kept.unwrap_or_else(|| Vec::with_capacity(BLOCK_BYTES)))
     }
 
@@ -35,8 +35,8 @@ impl AsRef<[u8]> for Block {
 
 impl Drop for Block {
     fn drop(&mut self) {
-        let mut kept = KEPT.lock().expect("never poisoned");
-        if kept.len() < KEPT_MAX {
+        let mut kept = POOL.lock().expect("never poisoned");
+        if kept.len() < POOLED_MAX {
             self.0.clear();
             kept.push(std::mem::take(&mut self.0));
         }

@@ -1,6 +1,6 @@
 //! The checksums of S3, and what the headers of a request say about them.
 
-use crate::http::error::{Kind, Result, shown};
+use crate::http::error::{Kind, Result, quoted};
 use crate::http::request::Head;
 use client::objects::Crc;
 use crc_fast::CrcAlgorithm;
@@ -8,7 +8,7 @@ use data_encoding::BASE64;
 use md5::{Digest, Md5};
 use ring::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY, SHA256};
 
-const HEADER_START: &str = "x-amz-checksum-";
+const HEADER_PREFIX: &str = "x-amz-checksum-";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Algorithm {
@@ -35,14 +35,14 @@ impl Algorithm {
 
     pub fn named(name: &str) -> Result<Algorithm> {
         let unknown =
-            || format!("the checksum {} is not CRC32, CRC32C, CRC64NVME, SHA1 or SHA256", shown(name));
+            || format!("the checksum {} is not CRC32, CRC32C, CRC64NVME, SHA1 or SHA256", quoted(name));
         let found = Algorithm::ALL.into_iter().find(|known| known.name().eq_ignore_ascii_case(name));
         found.ok_or_else(|| Kind::InvalidRequest.because(unknown()))
     }
 
     /// The name of the HTTP header for this algorithm.
     pub fn header(self) -> String {
-        format!("{HEADER_START}{}", self.name().to_ascii_lowercase())
+        format!("{HEADER_PREFIX}{}", self.name().to_ascii_lowercase())
     }
 
     /// The name of the XML element for this algorithm.
@@ -73,7 +73,7 @@ impl Algorithm {
     }
 
     /// The CRC that is kept with an object: that of the client, or else the one that all SDKs can check.
-    pub fn to_keep(of_client: Option<Algorithm>) -> Algorithm {
+    pub fn stored_crc(of_client: Option<Algorithm>) -> Algorithm {
         of_client.filter(|algorithm| algorithm.is_crc()).unwrap_or(Algorithm::Crc32)
     }
 }
@@ -91,7 +91,7 @@ impl Checksum {
     }
 
     pub fn parse(algorithm: Algorithm, base64: &str) -> Result<Checksum> {
-        let wrong = || format!("{} is no {} in Base64", shown(base64), algorithm.name());
+        let wrong = || format!("{} is no {} in Base64", quoted(base64), algorithm.name());
         let parsed = BASE64.decode(base64.as_bytes()).ok().and_then(|bytes| Checksum::new(algorithm, bytes));
         parsed.ok_or_else(|| Kind::InvalidRequest.because(wrong()))
     }
@@ -186,7 +186,7 @@ pub fn in_header(head: &Head) -> Result<Option<(Algorithm, &str)>> {
     // `iter` yields a repeated header once per line, so duplicates are refused too.
     for header in head.headers.iter().map(|(name, _)| name.as_str()) {
         let name =
-            header.strip_prefix(HEADER_START).filter(|name| !["algorithm", "mode", "type"].contains(name));
+            header.strip_prefix(HEADER_PREFIX).filter(|name| !["algorithm", "mode", "type"].contains(name));
         if let (Some(name), Some(value)) = (name, head.header(header))
             && found.replace((Algorithm::named(name)?, value)).is_some()
         {
@@ -218,7 +218,7 @@ pub type Trailer = (String, String);
 
 /// The digests that a request declares for its body.
 #[derive(Clone, Debug, Default)]
-pub struct Expected {
+pub struct Declared {
     pub md5: Option<[u8; 16]>,
     /// The algorithm of the declared checksum.
     pub algorithm: Option<Algorithm>,
@@ -226,9 +226,9 @@ pub struct Expected {
     value: Option<Checksum>,
 }
 
-impl Expected {
-    pub fn of(head: &Head) -> Result<Expected> {
-        let mut expected = Expected::without_checksum_header(head)?;
+impl Declared {
+    pub fn of(head: &Head) -> Result<Declared> {
+        let mut expected = Declared::without_checksum_header(head)?;
         if let Some((algorithm, value)) = in_header(head)? {
             if expected.algorithm.replace(algorithm).is_some() {
                 return Err(
@@ -242,16 +242,16 @@ impl Expected {
 
     /// Ignores `x-amz-checksum-*`, for CompleteMultipartUpload, where that header describes the object and
     /// not the body.
-    pub fn without_checksum_header(head: &Head) -> Result<Expected> {
+    pub fn without_checksum_header(head: &Head) -> Result<Declared> {
         let md5 = head.header("content-md5").map(|text| {
             let md5 = BASE64.decode(text.as_bytes()).ok().and_then(|bytes| bytes.try_into().ok());
             md5.ok_or_else(|| Kind::InvalidDigest.because("Content-MD5 is no MD5 in Base64"))
         });
         let trailer = head.header("x-amz-trailer").map(|name| {
             let name = name.to_ascii_lowercase();
-            Algorithm::named(name.strip_prefix(HEADER_START).unwrap_or(&name))
+            Algorithm::named(name.strip_prefix(HEADER_PREFIX).unwrap_or(&name))
         });
-        Ok(Expected { md5: md5.transpose()?, algorithm: trailer.transpose()?, value: None })
+        Ok(Declared { md5: md5.transpose()?, algorithm: trailer.transpose()?, value: None })
     }
 
     /// Compares the declared digests, including the one in `trailer`, with those computed from the body.
@@ -306,7 +306,7 @@ pub mod tests {
         let (name, right) = ("x-amz-checksum-crc32", found.base64());
         let check = |headers: &[(&str, &str)], trailer: Option<&str>| {
             let trailer = trailer.map(|value| (name.into(), value.into()));
-            let expected = Expected::of(&head("PUT /b/k", headers));
+            let expected = Declared::of(&head("PUT /b/k", headers));
             expected.and_then(|e| e.check([0; 16], Some(&found), trailer)).map_err(|error| error.kind)
         };
         assert_eq!(check(&[(name, &right)], None), Ok(()));
@@ -376,7 +376,7 @@ pub mod tests {
             let sum = if named.len() > 1 { None } else { named.pop().unwrap_or(Some((None, None))) };
             let md5 = md5.map_or(Some(None), |(excess, byte)| (excess == 0).then_some(Some([byte; 16])));
             let headers: Vec<_> = headers.iter().map(|(name, value)| (&**name, &**value)).collect();
-            let found = Expected::of(&head("PUT /b/k", &headers)).ok();
+            let found = Declared::of(&head("PUT /b/k", &headers)).ok();
             let found = found.map(|found| (found.md5, (found.algorithm, found.value.map(|sum| sum.bytes))));
             prop_assert_eq!(found, md5.zip(sum));
         }

@@ -8,20 +8,20 @@ use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, spawn_blocking};
 
 /// Smaller bodies are hashed inline, which is faster than a handoff to another thread.
-const ELSEWHERE_BYTES_MIN: u64 = 256 * 1024;
+const BACKGROUND_BYTES_MIN: u64 = 256 * 1024;
 /// Number of blocks queued for a hashing thread, and also the size of its batches.
 const WAITING_MAX: usize = 2;
 
 /// One digest that is being computed.
-pub enum Lane {
-    Here(Hasher),
-    Elsewhere(mpsc::Sender<Bytes>, JoinHandle<Hasher>),
+pub enum DigestWorker {
+    Inline(Hasher),
+    Background(mpsc::Sender<Bytes>, JoinHandle<Hasher>),
 }
 
-impl Lane {
-    pub fn new(mut hasher: Hasher, length: u64) -> Lane {
-        if length < ELSEWHERE_BYTES_MIN || matches!(hasher, Hasher::Crc(..)) {
-            return Lane::Here(hasher);
+impl DigestWorker {
+    pub fn new(mut hasher: Hasher, length: u64) -> DigestWorker {
+        if length < BACKGROUND_BYTES_MIN || matches!(hasher, Hasher::Crc(..)) {
+            return DigestWorker::Inline(hasher);
         }
         let (sender, mut receiver) = mpsc::channel::<Bytes>(WAITING_MAX);
         // A thread is only taken while there is data, so slow clients cannot use up all of them.
@@ -37,21 +37,21 @@ impl Lane {
             }
             hasher
         });
-        Lane::Elsewhere(sender, task)
+        DigestWorker::Background(sender, task)
     }
 
     pub async fn update(&mut self, data: &Bytes) {
         match self {
-            Lane::Here(hasher) => hasher.update(data),
+            DigestWorker::Inline(hasher) => hasher.update(data),
             // If the task has ended, `finish` says why.
-            Lane::Elsewhere(sender, _) => drop(sender.send(data.clone()).await),
+            DigestWorker::Background(sender, _) => drop(sender.send(data.clone()).await),
         }
     }
 
     pub async fn finish(self) -> Vec<u8> {
         match self {
-            Lane::Here(hasher) => hasher.finish(),
-            Lane::Elsewhere(sender, task) => {
+            DigestWorker::Inline(hasher) => hasher.finish(),
+            DigestWorker::Background(sender, task) => {
                 drop(sender);
                 joined(task).await.finish()
             }
@@ -91,39 +91,39 @@ impl Digests {
 }
 
 pub struct Hashing {
-    md5: Lane,
-    crc: (Algorithm, Lane),
-    other: Option<(Algorithm, Lane)>,
+    md5: DigestWorker,
+    crc: (Algorithm, DigestWorker),
+    other: Option<(Algorithm, DigestWorker)>,
 }
 
 impl Hashing {
     pub fn new(crc: Algorithm, of_client: Option<Algorithm>, length: u64) -> Hashing {
-        let lane = |algorithm| (algorithm, Lane::new(Hasher::new(algorithm), length));
-        let other = of_client.filter(|algorithm| *algorithm != crc).map(lane);
-        Hashing { md5: Lane::new(Hasher::md5(), length), crc: lane(crc), other }
+        let worker = |algorithm| (algorithm, DigestWorker::new(Hasher::new(algorithm), length));
+        let other = of_client.filter(|algorithm| *algorithm != crc).map(worker);
+        Hashing { md5: DigestWorker::new(Hasher::md5(), length), crc: worker(crc), other }
     }
 
     pub async fn update(&mut self, data: &Bytes) {
         self.md5.update(data).await;
-        if let Some((_, lane)) = &mut self.other {
-            lane.update(data).await;
+        if let Some((_, worker)) = &mut self.other {
+            worker.update(data).await;
         }
         self.crc.1.update(data).await;
     }
 
     pub async fn finish(self) -> Digests {
         let other = match self.other {
-            Some((algorithm, lane)) => Some(checksum(algorithm, lane).await),
+            Some((algorithm, worker)) => Some(checksum(algorithm, worker).await),
             None => None,
         };
         let md5 = self.md5.finish().await.try_into().expect("an MD5 has 16 bytes");
-        let (algorithm, lane) = self.crc;
-        Digests { md5, crc: checksum(algorithm, lane).await, other }
+        let (algorithm, worker) = self.crc;
+        Digests { md5, crc: checksum(algorithm, worker).await, other }
     }
 }
 
-async fn checksum(algorithm: Algorithm, lane: Lane) -> Checksum {
-    Checksum::new(algorithm, lane.finish().await).expect("the algorithm has made it")
+async fn checksum(algorithm: Algorithm, worker: DigestWorker) -> Checksum {
+    Checksum::new(algorithm, worker.finish().await).expect("the algorithm has made it")
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Answers, and how their bodies are sent.
 
 use crate::http::error::{Error, Kind, Result};
-use crate::http::record::{Outcome, Record};
+use crate::http::record::{Outcome, RequestRecord};
 use crate::http::xml::{DECLARATION, Xml};
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt};
@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 /// Interval between the spaces that keep a slow response alive.
-const SPACE_EVERY: Duration = Duration::from_secs(5);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum size of one frame of an in-memory response body.
 const PIECE_BYTES_MAX: usize = 64 * 1024;
 
@@ -23,7 +23,7 @@ pub enum Content {
     /// A stream of object data with its length. An error closes the connection.
     Data(u64, BoxStream<'static, Result<Bytes>>),
     /// An XML document that is still being computed. On failure, an error document is sent instead.
-    Late(BoxStream<'static, Result<Bytes>>),
+    Deferred(BoxStream<'static, Result<Bytes>>),
 }
 
 pub struct Answer {
@@ -59,8 +59,8 @@ impl Answer {
 
     /// The document that `work` makes. If that takes long, the answer begins with status 200 and spaces, so
     /// that the client does not give up. S3 clients look for an error in such a body.
-    pub async fn patiently(work: impl Future<Output = Result<Xml>> + Send + 'static) -> Result<Answer> {
-        Answer::with_spaces(SPACE_EVERY, work).await
+    pub async fn with_keepalive(work: impl Future<Output = Result<Xml>> + Send + 'static) -> Result<Answer> {
+        Answer::with_spaces(KEEPALIVE_INTERVAL, work).await
     }
 
     async fn with_spaces(
@@ -78,7 +78,7 @@ impl Answer {
                 Err(_) => (Ok(Bytes::from_static(b" ")), Some(work)),
             })
         });
-        Ok(Answer::of_xml(Content::Late(stream::iter([Ok(DECLARATION.into())]).chain(rest).boxed())))
+        Ok(Answer::of_xml(Content::Deferred(stream::iter([Ok(DECLARATION.into())]).chain(rest).boxed())))
     }
 
     /// Sets a header, unless HTTP does not allow its value.
@@ -95,7 +95,7 @@ impl Answer {
         value.into_iter().fold(self, |answer, value| answer.with(name, value))
     }
 
-    pub fn into_response(self, mut record: Record) -> Response<AnswerBody> {
+    pub fn into_response(self, mut record: RequestRecord) -> Response<AnswerBody> {
         let Answer { status, headers, content } = self.with("x-amz-request-id", &record.id);
         if matches!(content, Content::Whole(_)) {
             record.outcome = Outcome::Answered(status);
@@ -110,7 +110,7 @@ impl Answer {
 pub struct AnswerBody {
     status: StatusCode,
     content: Content,
-    record: Record,
+    record: RequestRecord,
 }
 
 impl AnswerBody {
@@ -122,7 +122,7 @@ impl AnswerBody {
                 let piece = Bytes::copy_from_slice(&data.split_to(data.len().min(PIECE_BYTES_MAX)));
                 return Poll::Ready((!piece.is_empty()).then_some(Ok(piece)));
             }
-            Content::Data(_, stream) | Content::Late(stream) => ready!(stream.poll_next_unpin(cx)),
+            Content::Data(_, stream) | Content::Deferred(stream) => ready!(stream.poll_next_unpin(cx)),
         };
         match (&next, &mut self.content) {
             (Some(Ok(data)), Content::Data(left, _)) => {
@@ -133,14 +133,14 @@ impl AnswerBody {
             }
             (Some(Ok(_)), _) => {}
             (None, _) => self.record.outcome = Outcome::Answered(self.status),
-            (Some(Err(error)), Content::Late(_)) if error.kind != Kind::NoAnswer => {
+            (Some(Err(error)), Content::Deferred(_)) if error.kind != Kind::NoAnswer => {
                 self.record.on_error(error);
                 self.content = Content::Whole(Bytes::new());
                 return Poll::Ready(Some(Ok(error.xml(&self.record.id).finish().into())));
             }
             (Some(Err(error)), _) => {
                 self.record.on_error(error);
-                self.record.outcome = Outcome::Cut;
+                self.record.outcome = Outcome::Aborted;
             }
         }
         Poll::Ready(next)
@@ -167,7 +167,7 @@ impl Body for AnswerBody {
         match &self.content {
             Content::Whole(data) => SizeHint::with_exact(data.len() as u64),
             Content::Data(left, _) => SizeHint::with_exact(*left),
-            Content::Late(_) => SizeHint::default(),
+            Content::Deferred(_) => SizeHint::default(),
         }
     }
 }
@@ -181,7 +181,7 @@ mod tests {
     async fn late(result: Result<Xml>) -> Result<Bytes> {
         let (sender, receiver) = tokio::sync::oneshot::channel();
         let answer = Answer::with_spaces(Duration::from_millis(1), async { receiver.await.unwrap() }).await;
-        let record = Record::new(&Default::default(), ([127, 0, 0, 1], 1).into());
+        let record = RequestRecord::new(&Default::default(), ([127, 0, 0, 1], 1).into());
         let mut body = answer.unwrap().into_response(record).into_body();
         for expected in [DECLARATION, " "] {
             assert_eq!(body.frame().await.unwrap().unwrap().into_data().unwrap(), expected);
@@ -202,7 +202,7 @@ mod tests {
     async fn a_request_lasts_until_its_large_document_is_taken() {
         let text = "x".repeat(3 * PIECE_BYTES_MAX);
         let answer = Answer { content: Content::Whole(text.clone().into()), ..Answer::ok() };
-        let record = Record::new(&Default::default(), ([127, 0, 0, 1], 1).into());
+        let record = RequestRecord::new(&Default::default(), ([127, 0, 0, 1], 1).into());
         let mut body = answer.into_response(record).into_body();
         let first = body.frame().await.unwrap().unwrap().into_data().unwrap();
         assert!(!body.is_end_stream());

@@ -34,21 +34,21 @@ impl Drop for Busy {
 
 /// The tasks of connections. Some may have ended.
 pub struct Connections {
-    most: usize,
+    capacity: usize,
     open: Vec<(AbortHandle, Activity)>,
 }
 
 impl Connections {
-    /// `most` must be more than the requests that are admitted at once.
-    pub fn new(most: usize) -> Connections {
-        Connections { most, open: vec![] }
+    /// `capacity` must be more than the requests that are admitted at once.
+    pub fn new(capacity: usize) -> Connections {
+        Connections { capacity, open: vec![] }
     }
 
     pub fn add(&mut self, task: AbortHandle, activity: Activity) {
-        if self.open.len() >= self.most {
+        if self.open.len() >= self.capacity {
             self.open.retain(|(task, _)| !task.is_finished());
         }
-        if self.open.len() >= self.most {
+        if self.open.len() >= self.capacity {
             let idle = self.open.iter().enumerate().filter_map(|(at, open)| Some((open.1.idle_since()?, at)));
             if let Some((_, at)) = idle.min() {
                 self.open.remove(at).0.abort();

@@ -144,7 +144,7 @@ pub fn is_missing(error: &client::Error) -> bool {
 }
 
 /// The beginning of a client's text, in quotes, for a message.
-pub fn shown(text: &str) -> String {
+pub fn quoted(text: &str) -> String {
     format!("{:?}", text.chars().take(100).collect::<String>())
 }
 

@@ -34,15 +34,15 @@ pub enum Caller {
     /// The caller has the secret of this S3 key.
     Signer(ClientNumber),
     /// The caller has a URL or form that was signed with this S3 key.
-    Guest(ClientNumber),
+    Presigned(ClientNumber),
     /// The request is not signed.
-    Stranger(IpAddr),
+    Anonymous(IpAddr),
 }
 
 pub struct Limits {
     signers: Pool,
-    guests: Pool,
-    strangers: Pool,
+    presigned: Pool,
+    anonymous: Pool,
 }
 
 struct Pool {
@@ -50,18 +50,18 @@ struct Pool {
     spare: Arc<Semaphore>,
     memory: Arc<Semaphore>,
     /// Each running request has one reference to the memory of its caller.
-    callers: Mutex<BTreeMap<Caller, Weak<Memory>>>,
+    callers: Mutex<BTreeMap<Caller, Weak<MemoryBudget>>>,
 }
 
 /// A request's slot in the limit on concurrent requests.
 pub struct Permit {
     _place: OwnedSemaphorePermit,
-    _caller: Arc<Memory>,
+    _caller: Arc<MemoryBudget>,
 }
 
 /// The memory that a caller can use.
 #[derive(Clone)]
-pub struct Memory {
+pub struct MemoryBudget {
     share: Arc<Semaphore>,
     all: Arc<Semaphore>,
 }
@@ -71,17 +71,18 @@ pub type Reserved = [OwnedSemaphorePermit; 2];
 
 impl Default for Limits {
     fn default() -> Limits {
-        let [signers, guests, strangers] = [REQUESTS_MAX, REQUESTS_MAX, PUBLIC_REQUESTS_MAX].map(Pool::new);
-        Limits { signers, guests, strangers }
+        let [signers, presigned, anonymous] =
+            [REQUESTS_MAX, REQUESTS_MAX, PUBLIC_REQUESTS_MAX].map(Pool::new);
+        Limits { signers, presigned, anonymous }
     }
 }
 
 impl Limits {
-    pub fn admit(&self, caller: Caller) -> Result<(Permit, Memory)> {
+    pub fn admit(&self, caller: Caller) -> Result<(Permit, MemoryBudget)> {
         match caller {
             Caller::Signer(_) => self.signers.admit(caller),
-            Caller::Guest(_) => self.guests.admit(caller),
-            Caller::Stranger(_) => self.strangers.admit(caller),
+            Caller::Presigned(_) => self.presigned.admit(caller),
+            Caller::Anonymous(_) => self.anonymous.admit(caller),
         }
     }
 }
@@ -93,11 +94,11 @@ impl Pool {
         Pool { requests, spare, memory, callers: Mutex::default() }
     }
 
-    fn admit(&self, caller: Caller) -> Result<(Permit, Memory)> {
+    fn admit(&self, caller: Caller) -> Result<(Permit, MemoryBudget)> {
         let mut callers = self.callers.lock().expect("never poisoned");
         let memory = callers.get(&caller).and_then(Weak::upgrade).unwrap_or_else(|| {
             let memory =
-                Arc::new(Memory { share: Semaphore::new(SHARE_KIB).into(), all: self.memory.clone() });
+                Arc::new(MemoryBudget { share: Semaphore::new(SHARE_KIB).into(), all: self.memory.clone() });
             callers.retain(|_, memory| memory.strong_count() > 0);
             callers.insert(caller, Arc::downgrade(&memory));
             memory
@@ -107,11 +108,11 @@ impl Pool {
             place => place,
         };
         let busy = |_| Kind::SlowDown.because("the gateway is answering too many requests; try again");
-        Ok((Permit { _place: place.map_err(busy)?, _caller: memory.clone() }, Memory::clone(&memory)))
+        Ok((Permit { _place: place.map_err(busy)?, _caller: memory.clone() }, MemoryBudget::clone(&memory)))
     }
 }
 
-impl Memory {
+impl MemoryBudget {
     /// Reserves buffer memory for a body of `length` bytes, waiting if necessary.
     pub async fn reserve(&self, length: u64) -> Result<Option<Reserved>> {
         if length < COUNTED_BYTES_MIN {
@@ -137,7 +138,8 @@ mod tests {
 
     /// Takes all that a caller can get. Returns the numbers of its requests and large uploads, and their permits.
     fn take_all(limits: &Limits, caller: Caller) -> ((usize, usize), impl Sized + use<>) {
-        let reserve = |memory: &Memory| tokio::task::unconstrained(memory.reserve(u64::MAX)).now_or_never();
+        let reserve =
+            |memory: &MemoryBudget| tokio::task::unconstrained(memory.reserve(u64::MAX)).now_or_never();
         let taken: Vec<_> = (0..1000).map_while(|_| limits.admit(caller).ok()).collect();
         let reserved: Vec<_> = taken.iter().filter_map(|(_, memory)| reserve(memory)).collect();
         ((taken.len(), reserved.len()), (taken, reserved))
@@ -145,7 +147,7 @@ mod tests {
 
     #[tokio::test]
     async fn one_caller_leaves_places_and_memory_to_others() {
-        for caller in [Caller::Signer, Caller::Guest] {
+        for caller in [Caller::Signer, Caller::Presigned] {
             let limits = Limits::default();
             let (greedy, _held) = take_all(&limits, caller(ClientNumber(1)));
             assert_eq!(greedy, (REQUESTS_MAX, 56));
@@ -156,8 +158,9 @@ mod tests {
     #[tokio::test]
     async fn guests_and_strangers_take_nothing_from_those_who_sign() {
         let limits = Limits::default();
-        let others = (0..20)
-            .flat_map(|n| [Caller::Guest(ClientNumber(n.into())), Caller::Stranger([127, 0, 0, n].into())]);
+        let others = (0..20).flat_map(|n| {
+            [Caller::Presigned(ClientNumber(n.into())), Caller::Anonymous([127, 0, 0, n].into())]
+        });
         let held: Vec<_> = others.map(|caller| take_all(&limits, caller)).collect();
         assert_eq!(held.last().unwrap().0, (0, 0));
         assert_eq!(take_all(&limits, Caller::Signer(ClientNumber(1))).0, (REQUESTS_MAX, 56));

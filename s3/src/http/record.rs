@@ -17,26 +17,26 @@ use std::time::Instant;
 pub enum Outcome {
     Answered(StatusCode),
     /// The gateway has ended the connection.
-    Cut,
+    Aborted,
     /// The client has disconnected, or has been idle for too long.
-    Gone,
+    ClientGone,
 }
 
 impl Outcome {
     fn label(&self) -> &str {
         match self {
             Outcome::Answered(status) => status.as_str(),
-            Outcome::Cut => "cut",
-            Outcome::Gone => "gone",
+            Outcome::Aborted => "cut",
+            Outcome::ClientGone => "gone",
         }
     }
 }
 
 #[derive(Default)]
-pub struct Counts(Mutex<Numbers>);
+pub struct Metrics(Mutex<Counters>);
 
 #[derive(Default)]
-struct Numbers {
+struct Counters {
     requests: BTreeMap<(&'static str, Outcome), u64>,
     times: BTreeMap<&'static str, Histogram>,
     active: u64,
@@ -45,34 +45,34 @@ struct Numbers {
     wrong_tags: u64,
 }
 
-impl Counts {
-    fn numbers(&self) -> MutexGuard<'_, Numbers> {
+impl Metrics {
+    fn counters(&self) -> MutexGuard<'_, Counters> {
         self.0.lock().expect("never poisoned")
     }
 
     pub fn on_wrong_tag(&self) {
-        self.numbers().wrong_tags += 1;
+        self.counters().wrong_tags += 1;
     }
 
     pub fn export(&self, page: &mut Page) {
-        let numbers = self.numbers();
-        for ((op, outcome), count) in &numbers.requests {
+        let counters = self.counters();
+        for ((op, outcome), count) in &counters.requests {
             page.add(&S3_REQUESTS, &[op, outcome.label()], count);
         }
-        for (op, times) in &numbers.times {
+        for (op, times) in &counters.times {
             page.add_histogram(&S3_TIME, &[op], times);
         }
-        page.add(&S3_ACTIVE, &[], numbers.active);
-        page.add(&S3_BYTES, &["in"], numbers.received);
-        page.add(&S3_BYTES, &["out"], numbers.sent);
-        page.add(&S3_WRONG_TAGS, &[], numbers.wrong_tags);
+        page.add(&S3_ACTIVE, &[], counters.active);
+        page.add(&S3_BYTES, &["in"], counters.received);
+        page.add(&S3_BYTES, &["out"], counters.sent);
+        page.add(&S3_WRONG_TAGS, &[], counters.wrong_tags);
     }
 }
 
 /// The data for a request's log line and metrics. Omits the query string, which is a secret in a presigned
 /// URL.
-pub struct Record {
-    counts: Arc<Counts>,
+pub struct RequestRecord {
+    counts: Arc<Metrics>,
     began: Instant,
     peer: SocketAddr,
     /// For `x-amz-request-id`.
@@ -89,10 +89,10 @@ pub struct Record {
     error: Option<Error>,
 }
 
-impl Record {
-    pub fn new(counts: &Arc<Counts>, peer: SocketAddr) -> Record {
-        counts.numbers().active += 1;
-        Record {
+impl RequestRecord {
+    pub fn new(counts: &Arc<Metrics>, peer: SocketAddr) -> RequestRecord {
+        counts.counters().active += 1;
+        RequestRecord {
             counts: counts.clone(),
             began: Instant::now(),
             peer,
@@ -103,36 +103,36 @@ impl Record {
             permit: None,
             received: 0,
             sent: 0,
-            outcome: Outcome::Gone,
+            outcome: Outcome::ClientGone,
             error: None,
         }
     }
 
     pub fn on_error(&mut self, error: &Error) {
         self.outcome = match error.kind {
-            Kind::NoAnswer => Outcome::Cut,
+            Kind::NoAnswer => Outcome::Aborted,
             kind => Outcome::Answered(kind.status()),
         };
         self.error = Some(error.clone());
     }
 }
 
-impl Drop for Record {
+impl Drop for RequestRecord {
     fn drop(&mut self) {
         let us = self.began.elapsed().as_micros() as u64;
-        let mut numbers = self.counts.numbers();
-        *numbers.requests.entry((self.op, self.outcome)).or_default() += 1;
-        numbers.times.entry(self.op).or_default().add_time(us);
-        numbers.active -= 1;
-        numbers.received += self.received;
-        numbers.sent += self.sent;
-        drop(numbers);
+        let mut counters = self.counts.counters();
+        *counters.requests.entry((self.op, self.outcome)).or_default() += 1;
+        counters.times.entry(self.op).or_default().add_time(us);
+        counters.active -= 1;
+        counters.received += self.received;
+        counters.sent += self.sent;
+        drop(counters);
         // Fields of the type `str` are logged in quotes and with escapes.
         tracing::info!(
             status = %self.outcome.label(),
             s3_key = self.s3_key.as_ref().map(|key| key.name.as_str()),
-            bucket = cut(&self.target.bucket),
-            key = cut(&self.target.key),
+            bucket = truncated(&self.target.bucket),
+            key = truncated(&self.target.key),
             received = self.received,
             sent = self.sent,
             us,
@@ -146,6 +146,6 @@ impl Drop for Record {
 }
 
 /// Truncates a name to the maximum length of a key, for the log.
-fn cut(name: &str) -> Option<&str> {
+fn truncated(name: &str) -> Option<&str> {
     Some(&name[..name.floor_char_boundary(client::objects::KEY_BYTES_MAX)]).filter(|name| !name.is_empty())
 }

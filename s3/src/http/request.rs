@@ -1,6 +1,6 @@
 //! The head of a request, and the bucket and key that it names.
 
-use crate::http::error::{Error, Kind, Result, shown};
+use crate::http::error::{Error, Kind, Result, quoted};
 use client::objects::{UPLOADS, names_of_key};
 use common::wire::objects::is_key_name;
 use hyper::header::{HeaderMap, HeaderName, HeaderValue};
@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 /// The characters that S3 percent-encodes in the names and values of a query.
-pub const IN_QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+pub const QUERY_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 /// The characters that S3 percent-encodes in a path.
-pub const IN_PATH: &AsciiSet = &IN_QUERY.remove(b'/');
+pub const PATH_ENCODE_SET: &AsciiSet = &QUERY_ENCODE_SET.remove(b'/');
 
 /// Maximum number of parameters. Each takes much more memory than its text, before any signature is checked.
 const PARAMS_MAX: usize = 256;
@@ -40,7 +40,7 @@ impl Head {
             let pair = pair.replace('+', " ");
             let (name, value) = pair.split_once('=').unwrap_or((&pair, ""));
             if query.insert(decoded(name)?, decoded(value)?).is_some() {
-                return Err(Kind::InvalidArgument.because(format!("the query has {} twice", shown(name))));
+                return Err(Kind::InvalidArgument.because(format!("the query has {} twice", quoted(name))));
             }
         }
         Ok(Head { method, path: uri.path().into(), query, headers })
@@ -73,7 +73,7 @@ impl Head {
     }
 
     /// Makes headers of the `x-amz-*` parameters: that is where some SDKs put them when they sign a URL.
-    pub fn adopt_params(&mut self) -> Result<()> {
+    pub fn params_to_headers(&mut self) -> Result<()> {
         for (name, value) in &self.query {
             let name = name.to_ascii_lowercase();
             // The SDK for JavaScript adds the checksum of no data to each URL for an upload.
@@ -83,7 +83,7 @@ impl Head {
             let (Ok(header), Ok(value)) =
                 (HeaderName::try_from(&name), HeaderValue::from_bytes(value.as_bytes()))
             else {
-                return Err(Kind::InvalidArgument.because(format!("{} cannot be a header", shown(&name))));
+                return Err(Kind::InvalidArgument.because(format!("{} cannot be a header", quoted(&name))));
             };
             if self.headers.try_insert(header, value).is_err() {
                 return Err(Kind::InvalidArgument.because("the query has too many parameters"));
@@ -99,14 +99,14 @@ pub fn number(text: &str) -> Option<u64> {
 }
 
 fn named_number(name: &str, text: &str) -> Result<u64> {
-    let wrong = || Kind::InvalidArgument.because(format!("{name} must be a number, not {}", shown(text)));
+    let wrong = || Kind::InvalidArgument.because(format!("{name} must be a number, not {}", quoted(text)));
     number(text).ok_or_else(wrong)
 }
 
 fn decoded(text: &str) -> Result<String> {
     match percent_decode_str(text).decode_utf8() {
         Ok(text) => Ok(text.into_owned()),
-        Err(_) => Err(Kind::InvalidURI.because(format!("{} is not UTF-8", shown(text)))),
+        Err(_) => Err(Kind::InvalidURI.because(format!("{} is not UTF-8", quoted(text)))),
     }
 }
 
@@ -154,7 +154,7 @@ impl Target {
             return Ok(());
         }
         if !is_bucket_name(&self.bucket) {
-            let message = format!("{} cannot be the name of a bucket", shown(&self.bucket));
+            let message = format!("{} cannot be the name of a bucket", quoted(&self.bucket));
             return Err(Kind::InvalidBucketName.because(message));
         }
         if self.key.is_empty() { Ok(()) } else { check_key(&self.key) }
@@ -183,7 +183,7 @@ pub fn check_new_bucket(name: &str) -> Result<()> {
     Err(Kind::InvalidBucketName.because(format!(
         "{} cannot be the name of a new bucket, which must be like that of a host: 3 to 63 lower-case letters and \
          digits, with dots or hyphens between them; `cairn mkdir` makes a bucket with any name",
-        shown(name)
+        quoted(name)
     )))
 }
 
@@ -266,7 +266,7 @@ pub mod tests {
     proptest! {
         #[test]
         fn keys_and_parameters_arrive_as_they_were_encoded(key in ".*", value in ".*") {
-            let (path, query) = (utf8_percent_encode(&key, IN_PATH), utf8_percent_encode(&value, IN_QUERY));
+            let (path, query) = (utf8_percent_encode(&key, PATH_ENCODE_SET), utf8_percent_encode(&value, QUERY_ENCODE_SET));
             let head = head(&format!("GET /b/{path}?p={query}&q=a+b"), &[]);
             prop_assert_eq!(Target::of(&head, None).unwrap().key, key);
             prop_assert_eq!((head.param("p"), head.param("q")), (Some(&*value), Some("a b")));
@@ -276,7 +276,7 @@ pub mod tests {
         fn no_address_causes_a_panic(text in "/([a-f0-9%/?&=+.]|x-amz-|%ff|%0a){0,30}") {
             let _ = Target::of_copy_source(&text);
             if let Ok(mut head) = Head::parse(Method::GET, &text.parse().unwrap(), HeaderMap::new()) {
-                let _ = (head.adopt_params(), Target::of(&head, None).map(|target| target.check()));
+                let _ = (head.params_to_headers(), Target::of(&head, None).map(|target| target.check()));
             }
         }
     }

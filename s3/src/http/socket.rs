@@ -11,24 +11,24 @@ pub struct Socket<S> {
     stream: S,
     idle_max: Duration,
     /// When a byte was last read or written.
-    moved: Instant,
+    last_activity: Instant,
     /// The idle timer. Re-armed only when it fires, which is cheaper than after each read or write.
     timer: Pin<Box<Sleep>>,
 }
 
 impl<S: Unpin> Socket<S> {
     pub fn new(stream: S, idle_max: Duration) -> Socket<S> {
-        Socket { stream, idle_max, moved: Instant::now(), timer: Box::pin(sleep(idle_max)) }
+        Socket { stream, idle_max, last_activity: Instant::now(), timer: Box::pin(sleep(idle_max)) }
     }
 
-    fn watched<T>(&mut self, cx: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+    fn check_idle<T>(&mut self, cx: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if polled.is_ready() {
-            self.moved = Instant::now();
+            self.last_activity = Instant::now();
             return polled;
         }
         loop {
             ready!(self.timer.as_mut().poll(cx));
-            let end = self.moved + self.idle_max;
+            let end = self.last_activity + self.idle_max;
             if end <= Instant::now() {
                 return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
             }
@@ -44,14 +44,14 @@ impl<S: AsyncRead + Unpin> AsyncRead for Socket<S> {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let polled = Pin::new(&mut self.stream).poll_read(cx, buf);
-        self.watched(cx, polled)
+        self.check_idle(cx, polled)
     }
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for Socket<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.stream).poll_write(cx, data);
-        self.watched(cx, polled)
+        self.check_idle(cx, polled)
     }
 
     fn poll_write_vectored(
@@ -60,7 +60,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Socket<S> {
         data: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.stream).poll_write_vectored(cx, data);
-        self.watched(cx, polled)
+        self.check_idle(cx, polled)
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -36,7 +36,7 @@ impl Certificate {
 
     /// Reloads the files periodically. While certificate and key do not match, the previous pair stays in
     /// use.
-    pub async fn follow(&self) {
+    pub async fn refresh_forever(&self) {
         let mut last_error = None;
         loop {
             tokio::time::sleep(READ_EVERY).await;

@@ -126,9 +126,9 @@ pub struct Document {
 }
 
 impl Document {
-    /// Reads an element `root` with 1 to `most` elements `item`. Spaces in text stay, since keys can have
+    /// Reads an element `root` with 1 to `max_items` elements `item`. Spaces in text stay, since keys can have
     /// them.
-    pub fn parse(body: &[u8], root: &str, item: &str, most: usize) -> Result<Document> {
+    pub fn parse(body: &[u8], root: &str, item: &str, max_items: usize) -> Result<Document> {
         let mut reader = Reader::from_str(str::from_utf8(body).map_err(malformed)?);
         reader.config_mut().expand_empty_elements = true;
         let (mut document, mut text) = (Document::default(), String::new());
@@ -140,8 +140,8 @@ impl Document {
                     let name = start.local_name().into_inner();
                     match depth {
                         0 if name == root && !has_ended => {}
-                        1 if name == item && document.items.len() == most => {
-                            return Err(malformed(format!("it has more than {most} elements {item}")));
+                        1 if name == item && document.items.len() == max_items => {
+                            return Err(malformed(format!("it has more than {max_items} elements {item}")));
                         }
                         1 if name == item => {
                             document.items.push(Fields::default());

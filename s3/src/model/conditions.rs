@@ -23,7 +23,7 @@ pub fn etag_of_md5(md5: &[u8; 16]) -> String {
 }
 
 /// Whether a list of ETags, with or without quotes, has this one.
-pub fn is_among(etag: &str, list: &str) -> bool {
+pub fn etag_matches(etag: &str, list: &str) -> bool {
     let etag = etag.trim_matches('"');
     list.split(',').map(str::trim).any(|other| other == "*" || other.trim_matches('"') == etag)
 }
@@ -39,31 +39,31 @@ pub fn is_modified(head: &Head, start: &str, etag: &str, mtime_ns: i64) -> Resul
     let is_later =
         |name| header(name).and_then(time::parse_http).map(|since| time::seconds(mtime_ns) > since);
     match header("if-match") {
-        Some(list) if !is_among(etag, list) => return Err(failed("If-Match")),
+        Some(list) if !etag_matches(etag, list) => return Err(failed("If-Match")),
         None if is_later("if-unmodified-since") == Some(true) => return Err(failed("If-Unmodified-Since")),
         _ => {}
     }
     Ok(match header("if-none-match") {
-        Some(list) => !is_among(etag, &list.replace("W/", "")),
+        Some(list) => !etag_matches(etag, &list.replace("W/", "")),
         None => is_later("if-modified-since").unwrap_or(true),
     })
 }
 
 /// The precondition of a write or delete, from `If-Match` or `If-None-Match`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Wanted {
+pub enum Precondition {
     Any,
     Absent,
     /// An object with one of these ETags.
-    Among(String),
+    Matches(String),
 }
 
-impl Wanted {
-    pub fn of(head: &Head) -> Result<Wanted> {
+impl Precondition {
+    pub fn of(head: &Head) -> Result<Precondition> {
         match (head.header("if-match"), head.header("if-none-match")) {
-            (None, None) => Ok(Wanted::Any),
-            (Some(list), None) => Ok(Wanted::Among(list.into())),
-            (None, Some("*" | "\"*\"")) => Ok(Wanted::Absent),
+            (None, None) => Ok(Precondition::Any),
+            (Some(list), None) => Ok(Precondition::Matches(list.into())),
+            (None, Some("*" | "\"*\"")) => Ok(Precondition::Absent),
             (None, Some(_)) => Err(not_implemented("If-None-Match with another value than `*` in a change")),
             (Some(_), Some(_)) => Err(not_implemented("If-Match together with If-None-Match in a change")),
         }
@@ -72,11 +72,11 @@ impl Wanted {
     /// Fails unless the key's current object meets the precondition.
     pub fn check(&self, key: &str, present: Option<&ObjectInfo>) -> Result<()> {
         match (self, present) {
-            (Wanted::Any, _) | (Wanted::Absent, None) => Ok(()),
-            (Wanted::Absent, Some(_)) => Err(failed("If-None-Match")),
-            (Wanted::Among(_), None) => Err(Error::no_such_key(key)),
-            (Wanted::Among(list), Some(info)) if is_among(&etag(key, info), list) => Ok(()),
-            (Wanted::Among(_), Some(_)) => Err(failed("If-Match")),
+            (Precondition::Any, _) | (Precondition::Absent, None) => Ok(()),
+            (Precondition::Absent, Some(_)) => Err(failed("If-None-Match")),
+            (Precondition::Matches(_), None) => Err(Error::no_such_key(key)),
+            (Precondition::Matches(list), Some(info)) if etag_matches(&etag(key, info), list) => Ok(()),
+            (Precondition::Matches(_), Some(_)) => Err(failed("If-Match")),
         }
     }
 }
@@ -114,7 +114,7 @@ pub mod tests {
 
     #[test]
     fn a_file_of_a_mount_gets_another_etag_with_each_change() {
-        let wanted = Wanted::Among(etag("k", &info(1)));
+        let wanted = Precondition::Matches(etag("k", &info(1)));
         let check =
             |present: Option<ObjectInfo>| wanted.check("k", present.as_ref()).map_err(|error| error.kind);
         assert_eq!(check(Some(info(1))), Ok(()));
@@ -148,7 +148,7 @@ pub mod tests {
             let modified = |name| is_modified(&with(name), "", &etag, 0).ok();
             prop_assert_eq!(modified("if-match"), has_strong.then_some(true));
             prop_assert_eq!(modified("if-none-match"), Some(!has_strong && !has_weak));
-            let wanted = Wanted::of(&with("if-match")).unwrap();
+            let wanted = Precondition::of(&with("if-match")).unwrap();
             prop_assert_eq!(wanted.check("k", Some(&info)).is_ok(), has_strong);
         }
     }

@@ -15,13 +15,13 @@ pub struct Item {
 }
 
 /// The beginning of `key` up to the first delimiter after the prefix.
-pub fn group<'a>(key: &'a str, prefix: &str, delimiter: &str) -> Option<&'a str> {
+pub fn common_prefix<'a>(key: &'a str, prefix: &str, delimiter: &str) -> Option<&'a str> {
     let at = key.strip_prefix(prefix).filter(|_| !delimiter.is_empty())?.find(delimiter)?;
     Some(&key[..prefix.len() + at + delimiter.len()])
 }
 
 /// The parameters of the next listing request to the masters.
-pub struct Question {
+pub struct PageRequest {
     pub after: Vec<u8>,
     pub delimited: bool,
     pub limit: u32,
@@ -31,8 +31,8 @@ pub struct Pager<'a> {
     prefix: &'a str,
     delimiter: &'a str,
     marker: &'a str,
-    most: usize,
-    /// Holds up to `most + 1` items. The extra item shows that the page is truncated.
+    max_items: usize,
+    /// Holds up to `max_items + 1` items. The extra item shows that the page is truncated.
     items: Vec<Item>,
     /// The cursor for the next request; `None` at the end of the listing.
     after: Option<Vec<u8>>,
@@ -40,37 +40,38 @@ pub struct Pager<'a> {
 }
 
 impl<'a> Pager<'a> {
-    /// For at most `most` items that are greater than `marker`.
-    pub fn new(prefix: &'a str, delimiter: &'a str, marker: &'a str, most: usize) -> Pager<'a> {
+    /// For at most `max_items` items that are greater than `marker`.
+    pub fn new(prefix: &'a str, delimiter: &'a str, marker: &'a str, max_items: usize) -> Pager<'a> {
         let after = Some(marker.into());
-        let mut pager = Pager { prefix, delimiter, marker, most, items: vec![], after, limit: usize::MAX };
-        pager.skip_group_of(marker);
+        let mut pager =
+            Pager { prefix, delimiter, marker, max_items, items: vec![], after, limit: usize::MAX };
+        pager.skip_common_prefix(marker);
         pager
     }
 
     /// The next request to send; `None` when the page is complete.
-    pub fn question(&self) -> Option<Question> {
-        let missing = self.most + 1 - self.items.len();
+    pub fn next_request(&self) -> Option<PageRequest> {
+        let missing = self.max_items + 1 - self.items.len();
         let limit = missing.min(self.limit).min(OBJECT_PAGE_MAX as usize) as u32;
         let after = self.after.clone().filter(|_| missing > 0)?;
-        Some(Question { after, delimited: self.delimiter == "/", limit })
+        Some(PageRequest { after, delimited: self.delimiter == "/", limit })
     }
 
     pub fn on_page(&mut self, page: ObjectPage) {
         let (before, last) = (self.items.len(), page.items.last().map(|listed| listed.key.clone()));
         for listed in page.items.into_iter().filter(|listed| !is_reserved(&listed.key)) {
-            let item = match group(&listed.key, self.prefix, self.delimiter) {
+            let item = match common_prefix(&listed.key, self.prefix, self.delimiter) {
                 Some(group) => Item { key: group.into(), info: None },
                 None => Item { key: listed.key, info: Some(listed.info) },
             };
             let previous = self.items.last().map_or(self.marker, |item| &item.key);
-            if self.items.len() <= self.most && item.key.as_str() > previous {
+            if self.items.len() <= self.max_items && item.key.as_str() > previous {
                 self.items.push(item);
             }
         }
         self.after = page.next;
         // Request fewer keys while many share a common prefix, since most would be discarded.
-        self.limit = match last.is_some_and(|last| !is_reserved(&last) && self.skip_group_of(&last)) {
+        self.limit = match last.is_some_and(|last| !is_reserved(&last) && self.skip_common_prefix(&last)) {
             true => AFTER_GROUP_MIN.max(4 * (self.items.len() - before)),
             false => usize::MAX,
         };
@@ -78,8 +79,8 @@ impl<'a> Pager<'a> {
 
     /// Moves the cursor past all keys with the same common prefix as `key`, and returns whether it did. For
     /// the delimiter `/` the masters do this themselves.
-    fn skip_group_of(&mut self, key: &str) -> bool {
-        let group = group(key, self.prefix, self.delimiter).filter(|_| self.delimiter != "/");
+    fn skip_common_prefix(&mut self, key: &str) -> bool {
+        let group = common_prefix(key, self.prefix, self.delimiter).filter(|_| self.delimiter != "/");
         let (Some(group), Some(after)) = (group, &mut self.after) else { return false };
         // UTF-8 has no byte 0xff.
         *after = [group.as_bytes(), &[0xff]].concat().max(std::mem::take(after));
@@ -88,8 +89,8 @@ impl<'a> Pager<'a> {
 
     /// The items, and whether more follow.
     pub fn finish(mut self) -> (Vec<Item>, bool) {
-        let is_truncated = self.items.len() > self.most && self.most > 0;
-        self.items.truncate(self.most);
+        let is_truncated = self.items.len() > self.max_items && self.max_items > 0;
+        self.items.truncate(self.max_items);
         (self.items, is_truncated)
     }
 }
@@ -114,7 +115,7 @@ mod tests {
     }
 
     /// The answer of masters that stop after `effort` items.
-    fn answer(keys: &BTreeSet<String>, prefix: &str, question: Question, effort: usize) -> ObjectPage {
+    fn answer(keys: &BTreeSet<String>, prefix: &str, question: PageRequest, effort: usize) -> ObjectPage {
         let mut all = model(keys, prefix, if question.delimited { "/" } else { "" }, &question.after);
         let count = effort.min(question.limit as usize);
         let has_more = all.len() >= count;
@@ -131,18 +132,18 @@ mod tests {
             prefix in "[ab/]{0,2}",
             delimiter in "/|[ab/é-]{0,2}",
             start in "[ab/é-]{0,3}",
-            most in 1..8usize,
+            max_items in 1..8usize,
             efforts in vec(0..9usize, 0..5),
         ) {
             let mut efforts = efforts.into_iter().chain([900]).cycle();
             let (mut found, mut marker) = (vec![], start.clone());
             for _ in 0..=keys.len() {
-                let mut pager = Pager::new(&prefix, &delimiter, &marker, most);
-                while let Some(question) = pager.question() {
+                let mut pager = Pager::new(&prefix, &delimiter, &marker, max_items);
+                while let Some(question) = pager.next_request() {
                     pager.on_page(answer(&keys, &prefix, question, efforts.next().unwrap()));
                 }
                 let (items, is_truncated) = pager.finish();
-                prop_assert!(items.len() == most || (items.len() < most && !is_truncated));
+                prop_assert!(items.len() == max_items || (items.len() < max_items && !is_truncated));
                 prop_assert!(!items.is_empty() || found.is_empty());
                 found.extend(items.iter().map(|item| (item.key.clone(), item.info.is_none())));
                 let Some(last) = items.last().filter(|_| is_truncated) else { break };
@@ -157,7 +158,7 @@ mod tests {
         let keys =
             (0..5000).map(|n| format!("a-{n}")).chain(["b".into(), ".cairn-uploads/1".into()]).collect();
         let (mut pager, mut questions) = (Pager::new("", "-", "", 1000), 0);
-        while let Some(question) = pager.question() {
+        while let Some(question) = pager.next_request() {
             pager.on_page(answer(&keys, "", question, 900));
             questions += 1;
         }

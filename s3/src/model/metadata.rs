@@ -11,8 +11,8 @@ use crate::http::request::Head;
 use client::objects::{Attributes, ObjectInfo, implied_content_type};
 use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 
-const START: &str = "user.s3.";
-/// After `START`, this stands for `x-amz-meta-`.
+const XATTR_PREFIX: &str = "user.s3.";
+/// After `XATTR_PREFIX`, this stands for `x-amz-meta-`.
 const META: &str = "meta.";
 /// Maximum size of the names and values of an object's headers.
 const HEADERS_BYTES_MAX: usize = 8 * 1024;
@@ -31,7 +31,7 @@ pub const KEPT_HEADERS: [&str; 6] = [
 
 /// The extended attributes that the gateway itself keeps on an object, upload or bucket.
 #[derive(Clone, Copy)]
-pub enum Note {
+pub enum Xattr {
     /// The `amz-sdk-invocation-id` of the conditional request that stored the object.
     Invocation,
     /// `ALGORITHM:BASE64` of a SHA, or with `-N` of any checksum that is made of those of the parts.
@@ -46,24 +46,24 @@ pub enum Note {
     UploadChecksum,
     /// The value of `x-amz-checksum-type` that an upload was begun with.
     UploadChecksumType,
-    /// See `Tags::note`.
+    /// See `Tags::to_xattr`.
     Tags,
     /// When CreateBucket has made a directory, in nanoseconds since 1970.
     Created,
 }
 
-impl Note {
+impl Xattr {
     pub fn name(self) -> &'static [u8] {
         match self {
-            Note::Invocation => b"user.s3.invocation",
-            Note::Sha => b"user.s3.sha",
-            Note::PartSizes => b"user.s3.part-sizes",
-            Note::UploadKey => common::wire::objects::UPLOAD_KEY_XATTR,
-            Note::UploadBy => b"user.s3.upload-by",
-            Note::UploadChecksum => b"user.s3.upload-checksum",
-            Note::UploadChecksumType => b"user.s3.upload-checksum-type",
-            Note::Tags => b"user.s3.tags",
-            Note::Created => b"user.s3.created",
+            Xattr::Invocation => b"user.s3.invocation",
+            Xattr::Sha => b"user.s3.sha",
+            Xattr::PartSizes => b"user.s3.part-sizes",
+            Xattr::UploadKey => common::wire::objects::UPLOAD_KEY_XATTR,
+            Xattr::UploadBy => b"user.s3.upload-by",
+            Xattr::UploadChecksum => b"user.s3.upload-checksum",
+            Xattr::UploadChecksumType => b"user.s3.upload-checksum-type",
+            Xattr::Tags => b"user.s3.tags",
+            Xattr::Created => b"user.s3.created",
         }
     }
 
@@ -76,8 +76,8 @@ impl Note {
     }
 }
 
-/// The value of `Note::Sha` for an object of `parts` parts; 0 means that it is no multipart upload.
-pub fn sha_note(sha: &Checksum, parts: usize) -> String {
+/// The value of `Xattr::Sha` for an object of `parts` parts; 0 means that it is no multipart upload.
+pub fn sha_xattr(sha: &Checksum, parts: usize) -> String {
     let end = if parts == 0 { String::new() } else { format!("-{parts}") };
     format!("{}:{}{end}", sha.algorithm.name(), sha.base64())
 }
@@ -86,7 +86,7 @@ pub fn sha_note(sha: &Checksum, parts: usize) -> String {
 pub fn checksum(info: &ObjectInfo, attributes: &Attributes) -> Option<(Algorithm, String, &'static str)> {
     // Without a content tag the data has changed, so a stored SHA is stale.
     let crc = Checksum::from(info.tag?.crc);
-    let sha = Note::Sha.get(attributes).and_then(|note| note.split_once(':'));
+    let sha = Xattr::Sha.get(attributes).and_then(|note| note.split_once(':'));
     Some(match sha.and_then(|(name, value)| Some((Algorithm::named(name).ok()?, value))) {
         Some((sha, value)) => (sha, value.into(), if value.contains('-') { COMPOSITE } else { FULL_OBJECT }),
         None => (crc.algorithm, crc.base64(), FULL_OBJECT),
@@ -96,7 +96,7 @@ pub fn checksum(info: &ObjectInfo, attributes: &Attributes) -> Option<(Algorithm
 /// The attributes for the headers and the tags of a request.
 pub fn of_new_object(head: &Head, key: &str) -> Result<Attributes> {
     let mut attributes = of_headers(&head.headers, key)?;
-    Note::Tags.add(&mut attributes, Tags::of_request(head)?.note());
+    Xattr::Tags.add(&mut attributes, Tags::of_request(head)?.to_xattr());
     Ok(attributes)
 }
 
@@ -105,8 +105,8 @@ pub fn of_headers(headers: &HeaderMap, key: &str) -> Result<Attributes> {
     let (mut attributes, mut bytes) = (vec![], 0);
     for header in headers.keys() {
         let name = match header.as_str().strip_prefix("x-amz-meta-") {
-            Some(name) => format!("{START}{META}{name}"),
-            None if KEPT_HEADERS.contains(&header.as_str()) => format!("{START}{header}"),
+            Some(name) => format!("{XATTR_PREFIX}{META}{name}"),
+            None if KEPT_HEADERS.contains(&header.as_str()) => format!("{XATTR_PREFIX}{header}"),
             None => continue,
         };
         let mut value =
@@ -121,7 +121,7 @@ pub fn of_headers(headers: &HeaderMap, key: &str) -> Result<Attributes> {
         if is_implied || (value.is_empty() && KEPT_HEADERS.contains(&header.as_str())) {
             continue;
         }
-        bytes += name.len() - START.len() + value.len();
+        bytes += name.len() - XATTR_PREFIX.len() + value.len();
         if bytes > HEADERS_BYTES_MAX || name.len() > NAME_BYTES_MAX {
             let message = "the metadata of an object can have 8 KiB in all, and 242 bytes in a name";
             return Err(Kind::MetadataTooLarge.because(message));
@@ -134,7 +134,7 @@ pub fn of_headers(headers: &HeaderMap, key: &str) -> Result<Attributes> {
 /// The headers of the object `key`.
 pub fn headers(attributes: &Attributes, key: &str) -> HeaderMap {
     let header = |(name, value): &(Vec<u8>, Vec<u8>)| {
-        let name = str::from_utf8(name).ok()?.strip_prefix(START)?;
+        let name = str::from_utf8(name).ok()?.strip_prefix(XATTR_PREFIX)?;
         let name = match name.strip_prefix(META) {
             Some(name) => HeaderName::try_from(format!("x-amz-meta-{name}")).ok()?,
             None => HeaderName::from_static(KEPT_HEADERS.into_iter().find(|kept| *kept == name)?),
@@ -177,7 +177,8 @@ mod tests {
     #[test]
     fn attributes_of_mounts_cannot_make_other_headers() {
         let set = [("set-cookie", "a"), ("content-length", "1"), ("meta.a", "b\r\nc: d"), ("meta.a b", "c")];
-        let attributes = set.map(|(name, value)| (format!("{START}{name}").into(), value.into())).to_vec();
+        let attributes =
+            set.map(|(name, value)| (format!("{XATTR_PREFIX}{name}").into(), value.into())).to_vec();
         assert_eq!(headers(&attributes, "k").keys().collect::<Vec<_>>(), [CONTENT_TYPE]);
     }
 
@@ -253,7 +254,7 @@ mod tests {
             parts in prop_oneof![Just(0), 1..=10_000usize],
         ) {
             let (sha, mut attributes) = (checksum_of(Algorithm::ALL[kind], &data.to_le_bytes()), vec![]);
-            Note::Sha.add(&mut attributes, Some(sha_note(&sha, parts)));
+            Xattr::Sha.add(&mut attributes, Some(sha_xattr(&sha, parts)));
             let tag = Some(ContentTag { md5: [0; 16], parts: parts as u16, crc: Crc::Crc32(0) });
             let expected = match parts {
                 0 => (sha.algorithm, sha.base64(), "FULL_OBJECT"),

@@ -3,7 +3,7 @@
 
 use crate::body::checksum::{Algorithm, Checksum, Hasher};
 use crate::body::hashing::Digests;
-use crate::http::error::{Kind, Result, shown};
+use crate::http::error::{Kind, Result, quoted};
 use crate::http::request::number;
 use crate::http::xml::{Document, Fields, malformed};
 use client::objects::Listed;
@@ -66,62 +66,63 @@ fn md5_of(hex: &str) -> Option<[u8; 16]> {
 
 /// A part as the request to complete an upload names it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Chosen {
+pub struct RequestedPart {
     number: u16,
     md5: [u8; 16],
     checksums: Vec<Checksum>,
 }
 
-impl Chosen {
-    pub fn parse_list(body: &[u8]) -> Result<Vec<Chosen>> {
+impl RequestedPart {
+    pub fn parse_list(body: &[u8]) -> Result<Vec<RequestedPart>> {
         let document = Document::parse(body, "CompleteMultipartUpload", "Part", PARTS_MAX.into())?;
-        let list = document.items.iter().map(Chosen::of).collect::<Result<Vec<_>>>()?;
+        let list = document.items.iter().map(RequestedPart::of).collect::<Result<Vec<_>>>()?;
         if !list.is_sorted_by(|a, b| a.number < b.number) {
             return Err(Kind::InvalidPartOrder.because("the numbers of the parts must ascend"));
         }
         Ok(list)
     }
 
-    fn of(fields: &Fields) -> Result<Chosen> {
+    fn of(fields: &Fields) -> Result<RequestedPart> {
         let number = part_number(fields.get("PartNumber").map(str::trim))?;
         let etag = fields.get("ETag").ok_or_else(|| malformed("a part has no ETag"))?;
         let unknown =
-            || Kind::InvalidPart.because(format!("part {number} cannot have the ETag {}", shown(etag)));
+            || Kind::InvalidPart.because(format!("part {number} cannot have the ETag {}", quoted(etag)));
         // Some clients escape the quotes twice.
         let md5 = md5_of(etag.replace("&quot;", "").trim().trim_matches('"')).ok_or_else(unknown)?;
         let checksums = Algorithm::ALL.into_iter().filter_map(|algorithm| {
             let value = fields.get(&algorithm.element()).map(str::trim).filter(|value| !value.is_empty())?;
             Some(Checksum::parse(algorithm, value))
         });
-        Ok(Chosen { number, md5, checksums: checksums.collect::<Result<_>>()? })
+        Ok(RequestedPart { number, md5, checksums: checksums.collect::<Result<_>>()? })
     }
 
     /// A checksum of a kind that was not computed cannot be compared. The MD5 identifies the data without it.
-    fn is(&self, part: &Part) -> bool {
+    fn matches(&self, part: &Part) -> bool {
         let agrees = |ours: &Checksum| part.digests.get(ours.algorithm).is_none_or(|stored| stored == ours);
         self.md5 == part.digests.md5 && self.checksums.iter().all(agrees)
     }
 }
 
 /// The MD5 in the ETag of the object that these parts make.
-pub fn md5_of_list(list: &[Chosen]) -> [u8; 16] {
+pub fn md5_of_list(list: &[RequestedPart]) -> [u8; 16] {
     list.iter().fold(Md5::new(), |md5, part| md5.chain_update(part.md5)).finalize().into()
 }
 
 /// The parts that a list names, and all other files of the upload.
-pub fn choose(list: &[Chosen], files: &[Listed]) -> Result<(Vec<Part>, Vec<FileId>)> {
+pub fn choose(list: &[RequestedPart], files: &[Listed]) -> Result<(Vec<Part>, Vec<FileId>)> {
     let (mut found, mut unused) = (BTreeMap::new(), vec![]);
     for file in files {
         let is_chosen = |part: &Part| {
             let at = list.binary_search_by_key(&part.number, |chosen| chosen.number);
-            at.is_ok_and(|at| list[at].is(part)) && !found.contains_key(&part.number)
+            at.is_ok_and(|at| list[at].matches(part)) && !found.contains_key(&part.number)
         };
         match Part::of(file).filter(is_chosen) {
             Some(part) => drop(found.insert(part.number, part)),
             None => unused.push(file.info.version.file),
         }
     }
-    if let Some(Chosen { number, .. }) = list.iter().find(|chosen| !found.contains_key(&chosen.number)) {
+    if let Some(RequestedPart { number, .. }) = list.iter().find(|chosen| !found.contains_key(&chosen.number))
+    {
         let message = format!("the upload has no part {number} with this ETag and checksum; send it again");
         return Err(Kind::InvalidPart.because(message));
     }
@@ -206,14 +207,16 @@ mod tests {
         Listed { key, is_prefix: false, info }
     }
 
-    fn list(parts: &[(u16, u8, &str)]) -> Result<Vec<Chosen>> {
+    fn list(parts: &[(u16, u8, &str)]) -> Result<Vec<RequestedPart>> {
         let part = |(number, data, more): &(u16, u8, &str)| {
             let md5 = HEXLOWER.encode(&[*data; 16]);
             let quote = ["", "\"", "&quot;", "&amp;quot;"][usize::from(*data) % 4];
             format!("<Part><ETag>{quote}{md5}{quote}</ETag><PartNumber>{number}</PartNumber>{more}</Part>")
         };
         let parts: String = parts.iter().map(part).collect();
-        Chosen::parse_list(format!("<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>").as_bytes())
+        RequestedPart::parse_list(
+            format!("<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>").as_bytes(),
+        )
     }
 
     #[test]
@@ -247,7 +250,7 @@ mod tests {
     }
 
     /// A request to complete an upload, and what it says.
-    fn request(parts: impl IntoIterator<Item = (u16, Form)>) -> (String, Vec<Chosen>) {
+    fn request(parts: impl IntoIterator<Item = (u16, Form)>) -> (String, Vec<RequestedPart>) {
         let (mut text, mut list) = (String::new(), vec![]);
         for (number, (data, named, quote, space, first)) in parts {
             let md5: [u8; 16] = Md5::digest([data]).into();
@@ -262,12 +265,12 @@ mod tests {
             let first = first % fields.len();
             fields.rotate_left(first);
             text += &field("Part", fields.concat());
-            list.push(Chosen { number, md5, checksums });
+            list.push(RequestedPart { number, md5, checksums });
         }
         (format!("<CompleteMultipartUpload>{text}</CompleteMultipartUpload>"), list)
     }
 
-    fn is_valid(list: &[Chosen]) -> bool {
+    fn is_valid(list: &[RequestedPart]) -> bool {
         let numbers = [0].into_iter().chain(list.iter().map(|part| part.number)).chain([10_001]);
         !list.is_empty() && numbers.is_sorted_by(|a, b| a < b)
     }
@@ -282,7 +285,7 @@ mod tests {
                 parts.sort_unstable();
             }
             let (text, list) = request(parts);
-            prop_assert_eq!(Chosen::parse_list(text.as_bytes()).ok(), is_valid(&list).then_some(list));
+            prop_assert_eq!(RequestedPart::parse_list(text.as_bytes()).ok(), is_valid(&list).then_some(list));
         }
 
         #[test]
@@ -291,7 +294,7 @@ mod tests {
             edit in edit(IN_LIST),
         ) {
             let (text, list) = request(parts);
-            if let Ok(found) = Chosen::parse_list(&edit.of_bytes(text.as_bytes())) {
+            if let Ok(found) = RequestedPart::parse_list(&edit.of_bytes(text.as_bytes())) {
                 prop_assert!(is_valid(&found) && found.len() == list.len());
                 prop_assert!(found.iter().zip(&list).filter(|(a, b)| a != b).count() <= 1);
             }

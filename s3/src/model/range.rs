@@ -1,6 +1,6 @@
 //! The ranges of an object that a request can name.
 
-use crate::http::error::{Kind, Result, shown};
+use crate::http::error::{Kind, Result, quoted};
 use crate::http::request::number;
 use std::ops::Range;
 
@@ -16,7 +16,7 @@ pub fn of_header(header: &str, length: u64) -> Result<Option<Range<u64>>> {
         _ => return Ok(None),
     };
     if range.is_empty() {
-        let message = format!("the range {} lies outside the object of {length} bytes", shown(header));
+        let message = format!("the range {} lies outside the object of {length} bytes", quoted(header));
         return Err(Kind::InvalidRange.because(message));
     }
     Ok(Some(range))

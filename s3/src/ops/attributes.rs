@@ -2,12 +2,12 @@
 
 use super::{Call, stat};
 use crate::http::answer::Answer;
-use crate::http::error::{Kind, Result, shown};
+use crate::http::error::{Kind, Result, quoted};
 use crate::http::request::Head;
 use crate::http::time;
 use crate::http::xml::Xml;
 use crate::model::conditions::etag;
-use crate::model::metadata::{self, Note};
+use crate::model::metadata::{self, Xattr};
 use crate::model::parts;
 use client::objects::Object;
 use std::collections::BTreeSet;
@@ -32,7 +32,7 @@ pub async fn get(call: Call) -> Result<Answer> {
             "ObjectSize" => _ = xml.text(name, object.info.version.length),
             "Checksum" => add_checksum(&mut xml, &object),
             "ObjectParts" => add_parts(&mut xml, &call.head, &object)?,
-            _ => return Err(Kind::InvalidArgument.because(format!("{} is not {NAMES}", shown(name)))),
+            _ => return Err(Kind::InvalidArgument.because(format!("{} is not {NAMES}", quoted(name)))),
         }
     }
     Ok(Answer::xml(xml).with("last-modified", time::http(object.info.mtime_ns)))
@@ -54,7 +54,7 @@ fn add_parts(xml: &mut Xml, head: &Head, object: &Object) -> Result<()> {
     let most = head.header_number("x-amz-max-parts")?.unwrap_or(PAGE_MAX).min(PAGE_MAX);
     let marker = head.header_number("x-amz-part-number-marker")?.unwrap_or(0);
     let length = object.info.version.length;
-    let ranges = match Note::PartSizes.get(&object.attributes) {
+    let ranges = match Xattr::PartSizes.get(&object.attributes) {
         _ if count == 1 => std::iter::once(0..length).collect(),
         sizes => sizes.and_then(|sizes| parts::ranges(sizes, length)).unwrap_or_default(),
     };

@@ -3,13 +3,13 @@
 use super::settings::OWNER;
 use super::{Call, list, uploads};
 use crate::body::RawBody;
-use crate::body::checksum::Expected;
+use crate::body::checksum::Declared;
 use crate::http::answer::Answer;
 use crate::http::error::{Error, Kind, Result};
 use crate::http::request::{check_new_bucket, is_bucket_name};
 use crate::http::time;
 use crate::http::xml::Xml;
-use crate::model::metadata::Note;
+use crate::model::metadata::Xattr;
 use client::Code;
 use client::objects::{Condition, Content, Deletion, Listed, Put};
 use common::Refusal;
@@ -18,14 +18,14 @@ use futures::{StreamExt, TryStreamExt};
 
 const BUCKETS_MAX: usize = 10_000;
 /// Number of concurrent lookups while listing buckets.
-const ASKED_AT_ONCE: usize = 16;
+const CONCURRENT_LOOKUPS: usize = 16;
 
 pub async fn list(call: Call) -> Result<Answer> {
     let (prefix, most) = (call.head.param("prefix"), call.head.page_size("max-buckets", BUCKETS_MAX)?.max(1));
     let after = call.head.param("continuation-token").map(list::marker_of_token).transpose()?;
     let entries =
         call.shared.root().list(prefix.unwrap_or("").as_bytes(), after.unwrap_or_default().as_bytes(), true);
-    let visible = entries.map_ok(|entry| if_visible(&call, entry)).try_buffered(ASKED_AT_ONCE);
+    let visible = entries.map_ok(|entry| if_visible(&call, entry)).try_buffered(CONCURRENT_LOOKUPS);
     let visible = visible.try_filter_map(|entry| std::future::ready(Ok(entry)));
     // No bucket name contains `/`, and such a prefix would list a bucket's contents with the gateway's own
     // rights.
@@ -51,7 +51,7 @@ async fn if_visible(call: &Call, entry: Listed) -> client::Result<Option<(Listed
     let Some(name) = entry.key.strip_suffix('/').filter(|name| is_bucket_name(name)) else { return Ok(None) };
     match call.bucket_named(name).stat(b"").await {
         Ok(bucket) => {
-            let created_ns = Note::Created.get(&bucket.attributes).and_then(|ns| ns.parse().ok());
+            let created_ns = Xattr::Created.get(&bucket.attributes).and_then(|ns| ns.parse().ok());
             Ok(Some((entry, created_ns.unwrap_or(bucket.info.mtime_ns))))
         }
         Err(error) if matches!(error.code(), Some(Code::NoRight | Code::NoBucket)) => Ok(None),
@@ -66,7 +66,7 @@ pub async fn head(call: Call) -> Result<Answer> {
 
 pub async fn create(call: Call, body: &mut RawBody) -> Result<Answer> {
     // The body only names a region, which is ignored.
-    call.document(body, Expected::of(&call.head)?).await?;
+    call.document(body, Declared::of(&call.head)?).await?;
     let name = &call.target.bucket;
     let exists = || Kind::BucketAlreadyOwnedByYou.because(format!("the bucket {name:?} exists"));
     // Check first: an S3 key limited to a subdirectory may not create the bucket, but should learn that it
@@ -78,7 +78,7 @@ pub async fn create(call: Call, body: &mut RawBody) -> Result<Answer> {
     }
     check_new_bucket(name)?;
     let mut put = Put { condition: Condition::Absent, ..Put::default() };
-    Note::Created.add(&mut put.attributes, Some(time::now().as_nanos().to_string()));
+    Xattr::Created.add(&mut put.attributes, Some(time::now().as_nanos().to_string()));
     let (root, key) = (call.shared.root().for_s3_key(call.s3_key.client), format!("{name}/"));
     match root.put(key.as_bytes(), Content::Empty, put).await {
         Ok(_) => Ok(Answer::ok().with("location", format!("/{name}"))),
@@ -106,7 +106,7 @@ pub async fn delete(call: Call) -> Result<Answer> {
         if call.bucket.below(SNAPSHOT_DIR).stat(b"").await?.attr.count > 0 {
             return Err(client::Error::from(Refusal::new(Code::HasSnapshots, name)).into());
         }
-        uploads::end_all(&call.unrestricted(), i64::MAX).await.map_err(Error::of_change)?;
+        uploads::end_all(&call.unrestricted_bucket(), i64::MAX).await.map_err(Error::of_change)?;
         deleted = delete().await;
     }
     deleted.map(|()| Answer::no_content()).map_err(|error| match error.code() {

@@ -3,8 +3,8 @@
 
 use super::{Call, TRIES_MAX, contended};
 use crate::http::error::{Error, Result};
-use crate::model::conditions::{Wanted, failed};
-use crate::model::metadata::Note;
+use crate::model::conditions::{Precondition, failed};
+use crate::model::metadata::Xattr;
 use client::Code;
 use client::objects::{Attributes, Condition, ContentTag, Object, ObjectInfo, Put, check_new_key};
 
@@ -14,30 +14,31 @@ const INVOCATION_BYTES_MAX: usize = 64;
 /// A write to the request's key, with its precondition.
 pub struct Commit<'a> {
     call: &'a Call,
-    pub wanted: Wanted,
+    pub precondition: Precondition,
     /// The `amz-sdk-invocation-id` of a conditional request, which is the same for all its retries.
     invocation: Option<&'a str>,
 }
 
 impl<'a> Commit<'a> {
     pub fn of(call: &'a Call) -> Result<Commit<'a>> {
-        let wanted = Wanted::of(&call.head)?;
+        let precondition = Precondition::of(&call.head)?;
         let invocation = call.head.header("amz-sdk-invocation-id");
-        let is_useful = |id: &&str| wanted != Wanted::Any && (1..=INVOCATION_BYTES_MAX).contains(&id.len());
-        Ok(Commit { call, invocation: invocation.filter(is_useful), wanted })
+        let is_useful =
+            |id: &&str| precondition != Precondition::Any && (1..=INVOCATION_BYTES_MAX).contains(&id.len());
+        Ok(Commit { call, invocation: invocation.filter(is_useful), precondition })
     }
 
     /// Whether an earlier attempt of this call has put the object. Then only its answer was lost.
     fn has_put(&self, object: &Object) -> bool {
-        self.invocation.is_some() && Note::Invocation.get(&object.attributes) == self.invocation
+        self.invocation.is_some() && Xattr::Invocation.get(&object.attributes) == self.invocation
     }
 
     /// Checks key, permission and precondition before much data is transferred.
     pub async fn check_early(&self) -> Result<()> {
         check_new_key(self.call.key().as_bytes())?;
-        match self.call.present(self.call.key()).await? {
+        match self.call.stat_for_write(self.call.key()).await? {
             Some(object) if self.has_put(&object) => Ok(()),
-            present => self.wanted.check(self.call.key(), present.as_ref().map(|object| &object.info)),
+            present => self.precondition.check(self.call.key(), present.as_ref().map(|object| &object.info)),
         }
     }
 
@@ -52,20 +53,20 @@ impl<'a> Commit<'a> {
     where
         F: Future<Output = client::Result<ObjectInfo>>,
     {
-        Note::Invocation.add(&mut attributes, self.invocation);
+        Xattr::Invocation.add(&mut attributes, self.invocation);
         let key = self.call.key();
         for tried in 0..TRIES_MAX {
-            let condition = match &self.wanted {
-                Wanted::Any => Condition::Any,
-                Wanted::Absent if tried == 0 => Condition::Absent,
-                Wanted::Absent if self.invocation.is_none() => return Err(failed("If-None-Match")),
+            let condition = match &self.precondition {
+                Precondition::Any => Condition::Any,
+                Precondition::Absent if tried == 0 => Condition::Absent,
+                Precondition::Absent if self.invocation.is_none() => return Err(failed("If-None-Match")),
                 // After a refusal, the ETag can still be the same: `chmod` changes versions, too.
-                wanted => match self.call.present(key).await? {
+                precondition => match self.call.stat_for_write(key).await? {
                     Some(object) if self.has_put(&object) && object.info.tag == tag => {
                         return Ok(Attempt::Done(object.info));
                     }
                     present => {
-                        wanted.check(key, present.as_ref().map(|object| &object.info))?;
+                        precondition.check(key, present.as_ref().map(|object| &object.info))?;
                         present.map_or(Condition::Absent, |object| Condition::Is(object.info.version))
                     }
                 },

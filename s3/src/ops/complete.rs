@@ -5,26 +5,26 @@ use super::commit::{Attempt, Commit};
 use super::uploads::{Upload, no_upload};
 use super::{Call, TRIES_MAX, contended};
 use crate::body::RawBody;
-use crate::body::checksum::{self, Algorithm, COMPOSITE, Checksum, Expected};
+use crate::body::checksum::{self, Algorithm, COMPOSITE, Checksum, Declared};
 use crate::body::hashing::{Digests, joined};
 use crate::http::answer::Answer;
 use crate::http::error::{Kind, Result};
-use crate::http::request::{Head, IN_PATH};
+use crate::http::request::{Head, PATH_ENCODE_SET};
 use crate::http::xml::Xml;
 use crate::model::conditions::etag;
-use crate::model::metadata::{self, Note};
-use crate::model::parts::{self, Chosen, Part};
+use crate::model::metadata::{self, Xattr};
+use crate::model::parts::{self, Part, RequestedPart};
 use client::objects::{Attributes, Listed, ObjectInfo};
 use percent_encoding::utf8_percent_encode;
 
 pub async fn upload(call: Call, body: &mut RawBody) -> Result<Answer> {
-    let (body, memory) = call.document(body, Expected::without_checksum_header(&call.head)?).await?;
-    let list = match Chosen::parse_list(&body) {
+    let (body, memory) = call.document(body, Declared::without_checksum_header(&call.head)?).await?;
+    let list = match RequestedPart::parse_list(&body) {
         // `NoSuchUpload` takes precedence over `InvalidPart`.
         Err(error) if error.kind == Kind::InvalidPart => return Upload::open(&call).await.and(Err(error)),
         list => list?,
     };
-    Answer::patiently(async move {
+    Answer::with_keepalive(async move {
         let _memory = memory;
         let (info, attributes) = match complete(&call, &list).await {
             Err(error) if error.kind == Kind::NoSuchUpload => completed(&call, &list).await?,
@@ -42,7 +42,7 @@ pub async fn upload(call: Call, body: &mut RawBody) -> Result<Answer> {
     .await
 }
 
-async fn complete(call: &Call, list: &[Chosen]) -> Result<(ObjectInfo, Attributes)> {
+async fn complete(call: &Call, list: &[RequestedPart]) -> Result<(ObjectInfo, Attributes)> {
     let (key, commit) = (call.key(), Commit::of(call)?);
     let upload = Upload::open(call).await?;
     let composed = composed_algorithm(&call.head, &upload)?;
@@ -50,12 +50,12 @@ async fn complete(call: &Call, list: &[Chosen]) -> Result<(ObjectInfo, Attribute
         let (used, unused) = parts::choose(list, &upload.files("").await?)?;
         let (crc, used) = joined(tokio::task::spawn_blocking(move || (parts::whole_crc(&used), used))).await;
         let crc = crc.ok_or_else(|| Kind::InvalidPart.because("the parts have CRCs of different kinds"))?;
-        check_claims(&call.head, &used, &crc)?;
+        check_declared_totals(&call.head, &used, &crc)?;
         let mut attributes = metadata::of_headers(&metadata::headers(&upload.attributes, key), key)?;
         let composite = composed.and_then(|algorithm| parts::composite(&used, algorithm));
-        Note::Sha.add(&mut attributes, composite.map(|sum| metadata::sha_note(&sum, used.len())));
-        Note::Tags.add(&mut attributes, Note::Tags.get(&upload.attributes));
-        Note::PartSizes.add(&mut attributes, parts::sizes(&used).filter(|_| used.len() > 1));
+        Xattr::Sha.add(&mut attributes, composite.map(|sum| metadata::sha_xattr(&sum, used.len())));
+        Xattr::Tags.add(&mut attributes, Xattr::Tags.get(&upload.attributes));
+        Xattr::PartSizes.add(&mut attributes, parts::sizes(&used).filter(|_| used.len() > 1));
         let tag = Digests { md5: parts::md5_of_list(list), crc, other: None }.tag(list.len() as u16);
         let files: Vec<Listed> = used.into_iter().map(|part| part.file).collect();
         let put = |put| call.bucket.put_parts(key.as_bytes(), &upload.id, (&files, unused.clone()), put);
@@ -68,7 +68,7 @@ async fn complete(call: &Call, list: &[Chosen]) -> Result<(ObjectInfo, Attribute
 
 /// The algorithm of the object's checksum, if that is made of the checksums of the parts. A SHA always is.
 fn composed_algorithm(head: &Head, upload: &Upload) -> Result<Option<Algorithm>> {
-    let begun = Note::UploadChecksumType.get(&upload.attributes);
+    let begun = Xattr::UploadChecksumType.get(&upload.attributes);
     let asked = checksum::type_in_header(head, upload.algorithm)?;
     if let Some((begun, asked)) = begun.zip(asked).filter(|(begun, asked)| begun != asked) {
         return Err(Kind::BadDigest
@@ -78,16 +78,16 @@ fn composed_algorithm(head: &Head, upload: &Upload) -> Result<Option<Algorithm>>
 }
 
 /// The object that an earlier request with this list has made.
-async fn completed(call: &Call, list: &[Chosen]) -> Result<(ObjectInfo, Attributes)> {
+async fn completed(call: &Call, list: &[RequestedPart]) -> Result<(ObjectInfo, Attributes)> {
     let made = (parts::md5_of_list(list), list.len());
-    let object = call.present(call.key()).await?;
+    let object = call.stat_for_write(call.key()).await?;
     let object =
         object.filter(|object| object.info.tag.is_some_and(|tag| (tag.md5, tag.parts.into()) == made));
     object.map(|object| (object.info, object.attributes)).ok_or_else(no_upload)
 }
 
 /// Verifies the size and checksum that the headers declare for the whole object.
-fn check_claims(head: &Head, used: &[Part], crc: &Checksum) -> Result<()> {
+fn check_declared_totals(head: &Head, used: &[Part], crc: &Checksum) -> Result<()> {
     let length: u64 = used.iter().map(|part| part.length).sum();
     if head.header_number("x-amz-mp-object-size")?.is_some_and(|claimed| claimed != length) {
         return Err(
@@ -109,7 +109,7 @@ fn check_claims(head: &Head, used: &[Part], crc: &Checksum) -> Result<()> {
 fn describe(call: &Call, info: &ObjectInfo, attributes: &Attributes) -> Xml {
     let (bucket, key) = (&call.target.bucket, call.key());
     let mut xml = Xml::new("CompleteMultipartUploadResult");
-    xml.text("Location", utf8_percent_encode(&format!("/{bucket}/{key}"), IN_PATH));
+    xml.text("Location", utf8_percent_encode(&format!("/{bucket}/{key}"), PATH_ENCODE_SET));
     xml.text("Bucket", bucket).text("Key", key).text("ETag", etag(key, info));
     if let Some((algorithm, value, kind)) = metadata::checksum(info, attributes) {
         xml.text(&algorithm.element(), value).text("ChecksumType", kind);

@@ -1,7 +1,7 @@
 //! Copies an object, or a range of it into a part. Whole chunks are copied by reference.
 
 use super::commit::Commit;
-use super::put::{ASK_FIRST_BYTES_MIN, check_directory, check_size, content, screened};
+use super::put::{EARLY_CHECK_BYTES_MIN, check_directory, check_size, content, redact_error};
 use super::source::Source;
 use super::uploads::Upload;
 use super::{Call, TRIES_MAX, contended};
@@ -12,7 +12,7 @@ use crate::http::request::Target;
 use crate::http::time;
 use crate::http::xml::Xml;
 use crate::model::conditions::{etag, etag_of_md5, failed, is_modified};
-use crate::model::metadata::{self, Note, Tags};
+use crate::model::metadata::{self, Tags, Xattr};
 use crate::model::parts::part_number;
 use crate::model::range;
 use client::Code;
@@ -51,7 +51,7 @@ impl Changes {
             false => metadata::of_headers(&metadata::headers(&source.attributes, &from.key), call.key())?,
         };
         let tags = self.tags.clone().unwrap_or_else(|| Tags::of_object(&source.attributes));
-        Note::Tags.add(&mut attributes, tags.note());
+        Xattr::Tags.add(&mut attributes, tags.to_xattr());
         Ok(attributes)
     }
 }
@@ -82,7 +82,7 @@ async fn with_data(
     let length = source.length();
     check_directory(key, length)?;
     let mut attributes = changes.attributes(call, from, &source)?;
-    if length >= ASK_FIRST_BYTES_MIN {
+    if length >= EARLY_CHECK_BYTES_MIN {
         commit.check_early().await?;
     }
     let staged = stage(call, &source, 0..length).await?;
@@ -91,12 +91,12 @@ async fn with_data(
     let tag = match changes.algorithm.filter(|wanted| known != Some((*wanted, FULL_OBJECT))) {
         Some(algorithm) => {
             let digests = digests_of(source, 0..length, Some(algorithm)).await?;
-            Note::Sha.add(&mut attributes, digests.other.as_ref().map(|sha| metadata::sha_note(sha, 0)));
+            Xattr::Sha.add(&mut attributes, digests.other.as_ref().map(|sha| metadata::sha_xattr(sha, 0)));
             digests.tag(0)
         }
         None => {
             source.check_unchanged(false).await?;
-            keep_notes(&mut attributes, &source);
+            copy_data_xattrs(&mut attributes, &source);
             source.info.tag.filter(|_| !key.ends_with('/'))
         }
     };
@@ -117,13 +117,13 @@ async fn onto_itself(
         || others.iter().any(|name| call.head.header(name).is_some());
     for _ in 0..TRIES_MAX {
         let source = open(call, &call.target, false).await?;
-        commit.wanted.check(call.key(), Some(&source.info))?;
+        commit.precondition.check(call.key(), Some(&source.info))?;
         if !has_purpose {
             let message = "a copy of an object onto itself must change something; use x-amz-metadata-directive: REPLACE";
             return Err(Kind::InvalidRequest.because(message));
         }
         let mut attributes = changes.attributes(call, &call.target, &source)?;
-        keep_notes(&mut attributes, &source);
+        copy_data_xattrs(&mut attributes, &source);
         let put =
             Put { condition: Condition::Is(source.info.version), tag: None, attributes: attributes.clone() };
         match call.bucket.put(call.key().as_bytes(), Content::Present, put).await {
@@ -172,13 +172,13 @@ async fn stage(call: &Call, source: &Source, range: Range<u64>) -> Result<Option
     let _memory = call.memory.reserve(range.end - range.start).await?;
     let mut writer = call.bucket.writer(call.key().as_bytes());
     writer.announce(range.end - range.start);
-    screened(call, writer.copy(reader, range).await).await?;
-    screened(call, writer.finish().await).await.map(Some)
+    redact_error(call, writer.copy(reader, range).await).await?;
+    redact_error(call, writer.finish().await).await.map(Some)
 }
 
 /// Hashes a range of the source after it was copied. The read also fails if the source has changed meanwhile.
 async fn digests_of(source: Source, range: Range<u64>, algorithm: Option<Algorithm>) -> Result<Digests> {
-    let mut hashing = Hashing::new(Algorithm::to_keep(algorithm), algorithm, range.end - range.start);
+    let mut hashing = Hashing::new(Algorithm::stored_crc(algorithm), algorithm, range.end - range.start);
     let mut data = source.read(range);
     while let Some(data) = data.try_next().await? {
         hashing.update(&data).await;
@@ -187,8 +187,8 @@ async fn digests_of(source: Source, range: Range<u64>, algorithm: Option<Algorit
 }
 
 /// Copies the attributes that describe the data: its SHA and its part sizes.
-fn keep_notes(attributes: &mut Attributes, source: &Source) {
-    for note in [Note::Sha, Note::PartSizes] {
+fn copy_data_xattrs(attributes: &mut Attributes, source: &Source) {
+    for note in [Xattr::Sha, Xattr::PartSizes] {
         note.add(attributes, note.get(&source.attributes).filter(|_| source.info.tag.is_some()));
     }
 }

@@ -3,12 +3,12 @@
 use super::{Call, TRIES_MAX, contended};
 use crate::auth::signature::Payload;
 use crate::body::RawBody;
-use crate::body::checksum::Expected;
+use crate::body::checksum::Declared;
 use crate::http::answer::Answer;
 use crate::http::error::{Error, Kind, Result, is_missing, not_implemented};
 use crate::http::request::{check_key, check_version};
 use crate::http::xml::{Document, Fields, Xml, malformed};
-use crate::model::conditions::Wanted;
+use crate::model::conditions::Precondition;
 use client::Code;
 use client::objects::{Condition, Deletion};
 use common::Refusal;
@@ -16,10 +16,10 @@ use common::Refusal;
 const KEYS_MAX: usize = 1000;
 
 pub async fn one(call: Call) -> Result<Answer> {
-    match Wanted::of(&call.head)? {
-        Wanted::Any => result_of(call.bucket.delete_one(deletion(call.key(), Condition::Any)).await)?,
-        Wanted::Absent => return Err(not_implemented("If-None-Match in a delete")),
-        wanted => if_matching(&call, call.key(), &wanted).await?,
+    match Precondition::of(&call.head)? {
+        Precondition::Any => result_of(call.bucket.delete_one(deletion(call.key(), Condition::Any)).await)?,
+        Precondition::Absent => return Err(not_implemented("If-None-Match in a delete")),
+        precondition => if_matching(&call, call.key(), &precondition).await?,
     }
     Ok(Answer::no_content())
 }
@@ -33,10 +33,10 @@ fn result_of(deleted: client::Result<()>) -> Result<()> {
     deleted.or_else(|error| if is_missing(&error) { Ok(()) } else { Err(Error::of_change(error)) })
 }
 
-async fn if_matching(call: &Call, key: &str, wanted: &Wanted) -> Result<()> {
+async fn if_matching(call: &Call, key: &str, precondition: &Precondition) -> Result<()> {
     for _ in 0..TRIES_MAX {
-        let info = call.present(key).await?.ok_or_else(|| Error::no_such_key(key))?.info;
-        wanted.check(key, Some(&info))?;
+        let info = call.stat_for_write(key).await?.ok_or_else(|| Error::no_such_key(key))?.info;
+        precondition.check(key, Some(&info))?;
         match call.bucket.delete_one(deletion(key, Condition::Is(info.version))).await {
             Err(error) if error.code() == Some(Code::ConditionFailed) => {}
             done => return done.map_err(Error::of_change),
@@ -46,7 +46,7 @@ async fn if_matching(call: &Call, key: &str, wanted: &Wanted) -> Result<()> {
 }
 
 pub async fn many(call: Call, body: &mut RawBody) -> Result<Answer> {
-    let expected = Expected::of(&call.head)?;
+    let expected = Declared::of(&call.head)?;
     // A damaged list would delete other objects. A signed body is protected as well as by a checksum.
     let is_signed = matches!(call.payload, Payload::Digest(_) | Payload::Chunks { signer: Some(_), .. });
     if expected.md5.is_none() && expected.algorithm.is_none() && !is_signed {
@@ -88,8 +88,8 @@ async fn delete_all(call: &Call, keys: &[&str], items: &[Fields]) -> Result<Vec<
         results[at] = refusal.filter(|error| !is_missing(error)).map_or(Ok(()), |error| Err(error.into()));
     }
     for at in conditional {
-        let wanted = Wanted::Among(items[at].get("ETag").unwrap_or("").into());
-        results[at] = match if_matching(call, keys[at], &wanted).await {
+        let precondition = Precondition::Matches(items[at].get("ETag").unwrap_or("").into());
+        results[at] = match if_matching(call, keys[at], &precondition).await {
             Err(error) if error.kind.status().is_server_error() || error.kind == Kind::NoSuchBucket => {
                 return Err(error);
             }

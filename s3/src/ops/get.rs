@@ -7,7 +7,7 @@ use crate::http::error::{Kind, Result};
 use crate::http::request::Head;
 use crate::http::time;
 use crate::model::conditions::{etag, is_modified};
-use crate::model::metadata::{self, KEPT_HEADERS, Note, Tags};
+use crate::model::metadata::{self, KEPT_HEADERS, Tags, Xattr};
 use crate::model::parts;
 use crate::model::range;
 use crate::web::sandbox;
@@ -79,7 +79,7 @@ async fn attempt(call: &Call) -> Result<Answer> {
 /// of the object is its only part.
 fn part(source: &Source, number: u16) -> Result<(Range<u64>, Option<usize>)> {
     let has_parts = source.info.tag.is_some_and(|tag| tag.parts > 0);
-    let sizes = Note::PartSizes.get(&source.attributes).filter(|_| has_parts);
+    let sizes = Xattr::PartSizes.get(&source.attributes).filter(|_| has_parts);
     let ranges = sizes.and_then(|sizes| parts::ranges(sizes, source.length()));
     let ranges = ranges.unwrap_or_else(|| std::iter::once(0..source.length()).collect());
     match ranges.get(usize::from(number) - 1) {

@@ -4,11 +4,11 @@ use super::Call;
 use super::settings::OWNER;
 use crate::http::answer::Answer;
 use crate::http::error::{Kind, Result};
-use crate::http::request::{Head, IN_PATH};
+use crate::http::request::{Head, PATH_ENCODE_SET};
 use crate::http::time;
 use crate::http::xml::Xml;
 use crate::model::conditions::etag;
-use crate::model::listing::{Item, Pager, Question};
+use crate::model::listing::{Item, PageRequest, Pager};
 use client::objects::{Bucket, is_outside_xml};
 use data_encoding::BASE64URL_NOPAD;
 use percent_encoding::utf8_percent_encode;
@@ -21,25 +21,25 @@ pub const ITEMS_MAX: usize = 1000;
 pub struct Query<'a> {
     pub prefix: &'a str,
     pub delimiter: &'a str,
-    pub most: usize,
+    pub max_items: usize,
     is_encoded: bool,
 }
 
 impl<'a> Query<'a> {
-    /// `most` is the name of the parameter with the size of a page.
-    pub fn of(head: &'a Head, most: &str) -> Result<Query<'a>> {
+    /// `size_param` is the name of the parameter with the size of a page.
+    pub fn of(head: &'a Head, size_param: &str) -> Result<Query<'a>> {
         let is_encoded = match head.param("encoding-type") {
             None | Some("") => false,
             Some("url") => true,
             Some(_) => return Err(Kind::InvalidArgument.because("the only encoding-type is `url`")),
         };
         let (prefix, delimiter) = (head.param("prefix").unwrap_or(""), head.param("delimiter").unwrap_or(""));
-        Ok(Query { prefix, delimiter, most: head.page_size(most, ITEMS_MAX)?, is_encoded })
+        Ok(Query { prefix, delimiter, max_items: head.page_size(size_param, ITEMS_MAX)?, is_encoded })
     }
 
     /// URL-encodes a key if the client has requested that.
     pub fn encoded<'k>(&self, key: &'k str) -> Cow<'k, str> {
-        if self.is_encoded { utf8_percent_encode(key, IN_PATH).into() } else { key.into() }
+        if self.is_encoded { utf8_percent_encode(key, PATH_ENCODE_SET).into() } else { key.into() }
     }
 
     /// Repeats the query in its answer.
@@ -49,24 +49,24 @@ impl<'a> Query<'a> {
         xml.optional("EncodingType", self.is_encoded.then_some("url")).text("IsTruncated", is_truncated);
     }
 
-    pub fn add_group(&self, xml: &mut Xml, group: &str) {
+    pub fn add_prefix(&self, xml: &mut Xml, group: &str) {
         xml.element("CommonPrefixes", |xml| {
             xml.text("Prefix", self.encoded(group));
         });
     }
 }
 
-/// At most `most` items after `marker`, and whether more follow. Keys that are not `is_shown` are left out.
+/// At most `max_items` items after `marker`, and whether more follow. Keys that are not `is_shown` are left out.
 pub async fn page(
     bucket: &Bucket,
     prefix: &str,
     delimiter: &str,
     marker: &str,
-    most: usize,
+    max_items: usize,
     is_shown: impl Fn(&str) -> bool,
 ) -> Result<(Vec<Item>, bool)> {
-    let mut pager = Pager::new(prefix, delimiter, marker, most);
-    while let Some(Question { after, delimited, limit }) = pager.question() {
+    let mut pager = Pager::new(prefix, delimiter, marker, max_items);
+    while let Some(PageRequest { after, delimited, limit }) = pager.next_request() {
         let mut page = bucket.list_page(prefix.as_bytes(), &after, delimited, limit).await?;
         page.items.retain(|item| is_shown(&item.key));
         pager.on_page(page);
@@ -98,10 +98,10 @@ impl<'a> Listing<'a> {
         let query = Query::of(&call.head, "max-keys")?;
         let is_shown = |key: &str| query.is_encoded || key.is_ascii() || !key.contains(is_outside_xml);
         let (items, is_truncated) =
-            page(&call.bucket, query.prefix, query.delimiter, marker, query.most, is_shown).await?;
+            page(&call.bucket, query.prefix, query.delimiter, marker, query.max_items, is_shown).await?;
         let next = items.last().filter(|_| is_truncated).map(|item| item.key.clone());
         let mut xml = Xml::new(root);
-        xml.text("Name", &call.target.bucket).text("MaxKeys", query.most);
+        xml.text("Name", &call.target.bucket).text("MaxKeys", query.max_items);
         query.describe(&mut xml, is_truncated);
         Ok(Listing { query, items, next, xml })
     }
@@ -124,12 +124,12 @@ impl<'a> Listing<'a> {
             });
         }
         let groups = items.iter().filter(|item| item.info.is_none());
-        groups.for_each(|group| query.add_group(&mut xml, &group.key));
+        groups.for_each(|group| query.add_prefix(&mut xml, &group.key));
         Answer::xml(xml)
     }
 }
 
-pub async fn first_version(call: Call) -> Result<Answer> {
+pub async fn objects_v1(call: Call) -> Result<Answer> {
     let marker = call.head.param("marker").unwrap_or("");
     let mut listing = Listing::after(&call, marker, "ListBucketResult").await?;
     // Without a delimiter, S3 leaves it to the client to take the last key.
@@ -139,7 +139,7 @@ pub async fn first_version(call: Call) -> Result<Answer> {
     Ok(listing.finish("Contents", &[OWNER]))
 }
 
-pub async fn second_version(call: Call) -> Result<Answer> {
+pub async fn objects_v2(call: Call) -> Result<Answer> {
     let (given, start) = (call.head.param("continuation-token"), call.head.param("start-after"));
     let marker = match given.filter(|token| !token.is_empty()) {
         Some(token) => marker_of_token(token)?,

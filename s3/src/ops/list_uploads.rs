@@ -9,8 +9,8 @@ use crate::http::error::Result;
 use crate::http::time;
 use crate::http::xml::Xml;
 use crate::model::conditions::etag_of_md5;
-use crate::model::listing::group;
-use crate::model::metadata::Note;
+use crate::model::listing::common_prefix;
+use crate::model::metadata::Xattr;
 use crate::model::parts::{PARTS_MAX, Part};
 use client::Code;
 use futures::TryStreamExt;
@@ -18,11 +18,11 @@ use std::collections::BTreeSet;
 use std::pin::pin;
 
 /// Number of concurrent lookups while listing uploads.
-const ASKED_AT_ONCE: usize = 16;
+const CONCURRENT_LOOKUPS: usize = 16;
 const ORIGIN: &str = "<Initiator><ID>cairn</ID><DisplayName>cairn</DisplayName></Initiator><StorageClass>STANDARD</StorageClass>";
 
 pub async fn parts(call: Call) -> Result<Answer> {
-    let most = call.head.page_size("max-parts", ITEMS_MAX)?;
+    let max_items = call.head.page_size("max-parts", ITEMS_MAX)?;
     let marker = call.head.param_number("part-number-marker")?.unwrap_or(0).min(PARTS_MAX.into());
     let upload = Upload::open(&call).await?;
     // In a part's name `-` follows the number. `.` sorts after it, so this skips all versions of the marker's
@@ -31,12 +31,12 @@ pub async fn parts(call: Call) -> Result<Answer> {
     let versions = all.chunk_by(|a, b| a.number == b.number);
     let mut newest =
         versions.filter_map(|versions| versions.iter().max_by_key(|part| part.file.info.mtime_ns));
-    let page: Vec<&Part> = newest.by_ref().take(most).collect();
+    let page: Vec<&Part> = newest.by_ref().take(max_items).collect();
     let mut xml = Xml::new("ListPartsResult");
     xml.text("Bucket", &call.target.bucket).text("Key", call.key()).text("UploadId", &upload.id);
-    xml.markup(OWNER).markup(ORIGIN).text("PartNumberMarker", marker).text("MaxParts", most);
+    xml.markup(OWNER).markup(ORIGIN).text("PartNumberMarker", marker).text("MaxParts", max_items);
     xml.text("NextPartNumberMarker", page.last().map_or(marker, |part| part.number.into()));
-    xml.text("IsTruncated", most > 0 && newest.next().is_some());
+    xml.text("IsTruncated", max_items > 0 && newest.next().is_some());
     xml.optional("ChecksumAlgorithm", upload.algorithm.map(|algorithm| algorithm.name()));
     for part in page {
         xml.element("Part", |xml| {
@@ -55,9 +55,9 @@ pub async fn uploads(call: Call) -> Result<Answer> {
     let key_marker = call.head.param("key-marker").unwrap_or("");
     let id_marker = call.head.param("upload-id-marker").filter(|id| !id.is_empty());
     let mut page = first_uploads(&call, &query, key_marker, id_marker).await?;
-    let is_truncated = page.len() > query.most && page.pop_last().is_some() && query.most > 0;
+    let is_truncated = page.len() > query.max_items && page.pop_last().is_some() && query.max_items > 0;
     let mut xml = Xml::new("ListMultipartUploadsResult");
-    xml.text("Bucket", &call.target.bucket).text("MaxUploads", query.most);
+    xml.text("Bucket", &call.target.bucket).text("MaxUploads", query.max_items);
     xml.text("KeyMarker", query.encoded(key_marker)).text("UploadIdMarker", id_marker.unwrap_or(""));
     if let Some((key, id)) = page.last() {
         xml.text("NextKeyMarker", query.encoded(key)).text("NextUploadIdMarker", id.as_deref().unwrap_or(""));
@@ -69,11 +69,11 @@ pub async fn uploads(call: Call) -> Result<Answer> {
             xml.text("Initiated", time::iso(uploads::begun_ns(id)));
         });
     }
-    page.iter().filter(|(_, id)| id.is_none()).for_each(|(group, _)| query.add_group(&mut xml, group));
+    page.iter().filter(|(_, id)| id.is_none()).for_each(|(group, _)| query.add_prefix(&mut xml, group));
     Ok(Answer::xml(xml))
 }
 
-/// The first `query.most + 1` keys and upload IDs after the markers. A common prefix has no ID.
+/// The first `query.max_items + 1` keys and upload IDs after the markers. A common prefix has no ID.
 async fn first_uploads(
     call: &Call,
     query: &Query<'_>,
@@ -82,11 +82,11 @@ async fn first_uploads(
 ) -> Result<BTreeSet<(String, Option<String>)>> {
     // An S3 key sees the uploads of the keys that it may list.
     call.bucket.list_page(query.prefix.as_bytes(), b"", true, 1).await?;
-    let keyed = uploads::all(&call.unrestricted()).map_ok(|(id, _)| with_key(call, query.prefix, id));
-    let (mut keyed, mut page) = (pin!(keyed.try_buffered(ASKED_AT_ONCE)), BTreeSet::new());
+    let keyed = uploads::all(&call.unrestricted_bucket()).map_ok(|(id, _)| with_key(call, query.prefix, id));
+    let (mut keyed, mut page) = (pin!(keyed.try_buffered(CONCURRENT_LOOKUPS)), BTreeSet::new());
     while let Some(upload) = keyed.try_next().await? {
         let Some((key, id)) = upload else { continue };
-        let (key, id) = match group(&key, query.prefix, query.delimiter) {
+        let (key, id) = match common_prefix(&key, query.prefix, query.delimiter) {
             Some(group) => (group.to_owned(), None),
             None => (key, Some(id)),
         };
@@ -95,7 +95,7 @@ async fn first_uploads(
         {
             page.insert((key, id));
         }
-        if page.len() > query.most + 1 {
+        if page.len() > query.max_items + 1 {
             page.pop_last();
         }
     }
@@ -108,8 +108,8 @@ async fn with_key(call: &Call, prefix: &str, id: String) -> client::Result<Optio
         Err(error) if error.code() == Some(Code::NoBucket) => return Ok(None),
         directory => directory?.attributes,
     };
-    let Some(key) = Note::UploadKey.get(&upload).filter(|key| key.starts_with(prefix)) else {
+    let Some(key) = Xattr::UploadKey.get(&upload).filter(|key| key.starts_with(prefix)) else {
         return Ok(None);
     };
-    Ok(uploads::is_shared(call, &upload).await?.then(|| (key.into(), id)))
+    Ok(uploads::may_use_upload(call, &upload).await?.then(|| (key.into(), id)))
 }

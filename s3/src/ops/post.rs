@@ -2,12 +2,12 @@
 
 use super::Call;
 use super::commit::Commit;
-use super::put::{ASK_FIRST_BYTES_MIN, BODY_BYTES_MAX, check_directory, check_size, publish, screened};
-use crate::body::checksum::{Algorithm, Expected};
+use super::put::{BODY_BYTES_MAX, EARLY_CHECK_BYTES_MIN, check_directory, check_size, publish, redact_error};
+use crate::body::checksum::{Algorithm, Declared};
 use crate::body::hashing::{Digests, Hashing};
 use crate::http::answer::Answer;
 use crate::http::error::{Kind, Result};
-use crate::http::request::{IN_PATH, IN_QUERY};
+use crate::http::request::{PATH_ENCODE_SET, QUERY_ENCODE_SET};
 use crate::http::xml::Xml;
 use crate::model::conditions::etag;
 use crate::model::metadata;
@@ -25,28 +25,28 @@ pub async fn object(
     lengths: RangeInclusive<u64>,
     sent: Option<u64>,
 ) -> Result<Answer> {
-    let (key, commit, expected) = (call.key(), Commit::of(&call)?, Expected::of(&call.head)?);
+    let (key, commit, expected) = (call.key(), Commit::of(&call)?, Declared::of(&call.head)?);
     check_directory(key, 1)?;
     let attributes = metadata::of_new_object(&call.head, key)?;
-    let most = sent.unwrap_or(BODY_BYTES_MAX).min(*lengths.end());
-    if most >= ASK_FIRST_BYTES_MIN {
+    let max_bytes = sent.unwrap_or(BODY_BYTES_MAX).min(*lengths.end());
+    if max_bytes >= EARLY_CHECK_BYTES_MIN {
         commit.check_early().await?;
     }
-    let (staged, digests) = receive(&call, form, lengths, most, expected).await?;
+    let (staged, digests) = receive(&call, form, lengths, max_bytes, expected).await?;
     let info = publish(&call, &commit, attributes, &staged, &digests).await?;
     Ok(success(&call, &fields, &etag(key, &info)))
 }
 
-/// Receives the form's file, verifies it and stages it durably, unless it is empty. `most` bounds its length.
+/// Receives the form's file, verifies it and stages it durably, unless it is empty. `max_bytes` bounds its length.
 async fn receive(
     call: &Call,
     mut form: Form<'_>,
     lengths: RangeInclusive<u64>,
-    most: u64,
-    expected: Expected,
+    max_bytes: u64,
+    expected: Declared,
 ) -> Result<(Option<Staged>, Digests)> {
-    let _memory = call.memory.reserve(most).await?;
-    let mut hashing = Hashing::new(Algorithm::to_keep(expected.algorithm), expected.algorithm, most);
+    let _memory = call.memory.reserve(max_bytes).await?;
+    let mut hashing = Hashing::new(Algorithm::stored_crc(expected.algorithm), expected.algorithm, max_bytes);
     let (mut writer, mut length) = (call.bucket.writer(call.key().as_bytes()), 0);
     while let Some(data) = form.next().await? {
         length += data.len() as u64;
@@ -56,7 +56,7 @@ async fn receive(
             return Err(Kind::EntityTooLarge.because(message));
         }
         hashing.update(&data).await;
-        screened(call, writer.write(data).await).await?;
+        redact_error(call, writer.write(data).await).await?;
     }
     form.finish().await?;
     if length < *lengths.start() {
@@ -69,7 +69,7 @@ async fn receive(
     if length == 0 {
         return Ok((None, digests));
     }
-    Ok((Some(screened(call, writer.finish().await).await?), digests))
+    Ok((Some(redact_error(call, writer.finish().await).await?), digests))
 }
 
 /// The answer that the form asks for.
@@ -78,10 +78,10 @@ fn success(call: &Call, fields: &Fields, etag: &str) -> Answer {
     let scheme = if call.shared.certificate.is_some() { "https" } else { "http" };
     let host = call.head.header("host").map_or(String::new(), |host| format!("{scheme}://{host}"));
     let path = if call.target.is_in_host { format!("/{key}") } else { format!("/{bucket}/{key}") };
-    let location = format!("{host}{}", utf8_percent_encode(&path, IN_PATH));
+    let location = format!("{host}{}", utf8_percent_encode(&path, PATH_ENCODE_SET));
     let page = fields.get("success_action_redirect").or(fields.get("redirect"));
     if let Some(page) = page.filter(|page| page.starts_with("https://") || page.starts_with("http://")) {
-        let [bucket, key, tag] = [bucket, key, etag].map(|text| utf8_percent_encode(text, IN_QUERY));
+        let [bucket, key, tag] = [bucket, key, etag].map(|text| utf8_percent_encode(text, QUERY_ENCODE_SET));
         let (page, fragment) = page.split_at(page.find('#').unwrap_or(page.len()));
         let joint = if page.contains('?') { '&' } else { '?' };
         let location = format!("{page}{joint}bucket={bucket}&key={key}&etag={tag}{fragment}");

@@ -3,13 +3,13 @@
 use super::Call;
 use super::commit::Commit;
 use super::uploads::Upload;
-use crate::body::checksum::{Algorithm, Expected};
+use crate::body::checksum::{Algorithm, Declared};
 use crate::body::hashing::Digests;
 use crate::body::{BodyReader, RawBody};
 use crate::http::answer::Answer;
 use crate::http::error::{Kind, Result};
 use crate::model::conditions::{etag, etag_of_md5};
-use crate::model::metadata::{self, Note};
+use crate::model::metadata::{self, Xattr};
 use crate::model::parts::part_number;
 use client::objects::{Attributes, Content, ObjectInfo, Staged};
 use common::{Code, Refusal};
@@ -17,15 +17,15 @@ use common::{Code, Refusal};
 /// Maximum size of a body, and of a part.
 pub const BODY_BYTES_MAX: u64 = 5 << 30;
 /// Smaller bodies skip the early check with the masters, which would cost more than storing them in vain.
-pub const ASK_FIRST_BYTES_MIN: u64 = 1 << 20;
+pub const EARLY_CHECK_BYTES_MIN: u64 = 1 << 20;
 
 pub async fn object(call: Call, body: &mut RawBody) -> Result<Answer> {
     let (key, commit) = (call.key(), Commit::of(&call)?);
-    let (length, expected) = (body.length(&call.head, &call.payload)?, Expected::of(&call.head)?);
+    let (length, expected) = (body.length(&call.head, &call.payload)?, Declared::of(&call.head)?);
     check_size(length)?;
     check_directory(key, length)?;
     let attributes = metadata::of_new_object(&call.head, key)?;
-    if length >= ASK_FIRST_BYTES_MIN {
+    if length >= EARLY_CHECK_BYTES_MIN {
         commit.check_early().await?;
     }
     let algorithm = expected.algorithm;
@@ -43,19 +43,19 @@ pub async fn publish(
     digests: &Digests,
 ) -> Result<ObjectInfo> {
     let tag = digests.tag(0).filter(|_| !call.key().ends_with('/'));
-    Note::Sha.add(&mut attributes, digests.other.as_ref().map(|sha| metadata::sha_note(sha, 0)));
+    Xattr::Sha.add(&mut attributes, digests.other.as_ref().map(|sha| metadata::sha_xattr(sha, 0)));
     let put = |put| call.bucket.put(call.key().as_bytes(), content(staged), put);
     commit.run(tag, attributes, put).await?.done()
 }
 
 pub async fn part(call: Call, body: &mut RawBody) -> Result<Answer> {
     let number = part_number(call.head.param("partNumber"))?;
-    let (length, expected) = (body.length(&call.head, &call.payload)?, Expected::of(&call.head)?);
+    let (length, expected) = (body.length(&call.head, &call.payload)?, Declared::of(&call.head)?);
     check_size(length)?;
     let upload = Upload::open(&call).await?;
     let algorithm = expected.algorithm.or(upload.algorithm);
     // All parts need CRCs of one kind, whatever the client sends with each.
-    let wanted = upload.algorithm.unwrap_or(Algorithm::to_keep(None));
+    let wanted = upload.algorithm.unwrap_or(Algorithm::stored_crc(None));
     let (staged, digests) = receive(&call, body, length, expected, Some(wanted)).await?;
     upload.add(number, &staged, &digests).await?;
     Ok(with_checksum(Answer::ok().with("etag", etag_of_md5(&digests.md5)), &digests, algorithm))
@@ -66,7 +66,7 @@ async fn receive(
     call: &Call,
     body: &mut RawBody,
     length: u64,
-    expected: Expected,
+    expected: Declared,
     wanted: Option<Algorithm>,
 ) -> Result<(Option<Staged>, Digests)> {
     let _memory = call.memory.reserve(length).await?;
@@ -76,21 +76,21 @@ async fn receive(
     }
     let mut writer = call.bucket.writer(call.key().as_bytes());
     writer.announce(length);
-    if length >= ASK_FIRST_BYTES_MIN {
-        screened(call, writer.prepare().await).await?;
+    if length >= EARLY_CHECK_BYTES_MIN {
+        redact_error(call, writer.prepare().await).await?;
     }
     while let Some(data) = reader.next().await? {
-        screened(call, writer.write(data).await).await?;
+        redact_error(call, writer.write(data).await).await?;
     }
     let digests = reader.finish().await?;
-    Ok((Some(screened(call, writer.finish().await).await?), digests))
+    Ok((Some(redact_error(call, writer.finish().await).await?), digests))
 }
 
 /// Redacts the error of a write made with the gateway's own rights, so that it reveals nothing outside the S3
 /// key's directory.
-pub async fn screened<T>(call: &Call, stored: client::Result<T>) -> Result<T> {
+pub async fn redact_error<T>(call: &Call, stored: client::Result<T>) -> Result<T> {
     if matches!(stored, Err(client::Error::Refused(_))) {
-        call.present(call.key()).await?;
+        call.stat_for_write(call.key()).await?;
     }
     match stored {
         // The figures can be those of a directory that the S3 key may not see.

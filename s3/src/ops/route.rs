@@ -93,7 +93,7 @@ impl Op {
     }
 
     /// Whether the response reports server-side encryption.
-    pub fn tells_encryption(self) -> bool {
+    pub fn reports_encryption(self) -> bool {
         self.moves_one_object()
             || matches!(
                 self,

@@ -56,7 +56,7 @@ const fn missing(name: &'static str, kind: Kind) -> Setting {
     Setting { name, unset: Err(kind) }
 }
 
-const OF_BUCKETS: &[Setting] = &[
+const BUCKET_SETTINGS: &[Setting] = &[
     document("accelerate", "AccelerateConfiguration", &[]),
     ACL,
     document("location", "LocationConstraint", &[]),
@@ -77,7 +77,7 @@ const OF_BUCKETS: &[Setting] = &[
     missing("website", Kind::NoSuchWebsiteConfiguration),
 ];
 
-const OF_OBJECTS: &[Setting] = &[
+const OBJECT_SETTINGS: &[Setting] = &[
     ACL,
     missing("legal-hold", Kind::NoSuchObjectLockConfiguration),
     missing("retention", Kind::NoSuchObjectLockConfiguration),
@@ -85,12 +85,12 @@ const OF_OBJECTS: &[Setting] = &[
 
 /// The setting of a bucket that a request names.
 pub fn of_bucket(head: &Head) -> Option<&'static Setting> {
-    OF_BUCKETS.iter().find(|setting| head.param(setting.name).is_some())
+    BUCKET_SETTINGS.iter().find(|setting| head.param(setting.name).is_some())
 }
 
 /// The setting of an object that a request names.
 pub fn of_object(head: &Head) -> Option<&'static Setting> {
-    OF_OBJECTS.iter().find(|setting| head.param(setting.name).is_some())
+    OBJECT_SETTINGS.iter().find(|setting| head.param(setting.name).is_some())
 }
 
 fn named(call: &Call) -> &'static Setting {
@@ -129,7 +129,7 @@ pub(super) async fn put(call: Call, body: &mut RawBody) -> Result<Answer> {
     let document = call.short_document(body).await?;
     match call.key() {
         "" => drop(call.bucket.stat(b"").await?),
-        key => drop(call.present(key).await?.ok_or_else(|| Error::no_such_key(key))?),
+        key => drop(call.stat_for_write(key).await?.ok_or_else(|| Error::no_such_key(key))?),
     }
     if named(&call).name == "encryption" {
         let elements = xml::elements(&document, "ServerSideEncryptionConfiguration")?;

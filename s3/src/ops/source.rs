@@ -1,10 +1,10 @@
 //! An object that is being read. One that is replaced keeps its bytes, but a mount can overwrite them in
 //! place: so a read is only complete when the version, or the CRC, shows that nothing has changed.
 
-use super::{Call, of_lookup};
+use super::{Call, lookup_error};
 use crate::body::checksum::{Checksum, Hasher};
 use crate::http::error::{Kind, Result};
-use crate::http::record::Counts;
+use crate::http::record::Metrics;
 use crate::http::request::Target;
 use bytes::Bytes;
 use client::objects::{Attributes, Bucket, DataState, Object, ObjectInfo, ObjectReader};
@@ -15,7 +15,7 @@ use std::sync::Arc;
 pub struct Source {
     bucket: Bucket,
     target: Target,
-    counts: Arc<Counts>,
+    counts: Arc<Metrics>,
     pub info: ObjectInfo,
     pub attributes: Attributes,
     /// `None` if no data is needed.
@@ -29,7 +29,7 @@ impl Source {
             true => bucket.get(key.as_bytes()).await.map(|(object, reader)| (object, Some(reader))),
             false => bucket.stat(key.as_bytes()).await.map(|object| (object, None)),
         };
-        let (Object { info, attributes, .. }, reader) = found.map_err(|error| of_lookup(error, key))?;
+        let (Object { info, attributes, .. }, reader) = found.map_err(|error| lookup_error(error, key))?;
         let (target, counts) = (target.clone(), call.shared.counts.clone());
         Ok(Source { bucket, target, counts, info, attributes, reader })
     }
@@ -56,7 +56,8 @@ impl Source {
         let left = range.end - range.start;
         let crc = self.info.tag.filter(|_| left == self.length()).map(|tag| Checksum::from(tag.crc));
         let crc = crc.map(|crc| (Hasher::new(crc.algorithm), crc));
-        let reading = Reading { data: reader.stream(range.start, left).boxed(), left, crc, source: self };
+        let reading =
+            VerifiedRead { data: reader.stream(range.start, left).boxed(), left, crc, source: self };
         stream::try_unfold(Box::new(reading), |mut reading| async move {
             Ok(reading.next().await?.map(|data| (data, reading)))
         })
@@ -64,7 +65,7 @@ impl Source {
     }
 }
 
-struct Reading {
+struct VerifiedRead {
     source: Source,
     data: BoxStream<'static, client::Result<Bytes>>,
     left: u64,
@@ -72,7 +73,7 @@ struct Reading {
     crc: Option<(Hasher, Checksum)>,
 }
 
-impl Reading {
+impl VerifiedRead {
     async fn next(&mut self) -> Result<Option<Bytes>> {
         if self.left == 0 {
             return Ok(None);

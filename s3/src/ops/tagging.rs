@@ -4,7 +4,7 @@ use super::{Call, stat};
 use crate::body::RawBody;
 use crate::http::answer::Answer;
 use crate::http::error::{Error, Result};
-use crate::model::metadata::{Note, Tags};
+use crate::model::metadata::{Tags, Xattr};
 
 pub async fn get(call: Call) -> Result<Answer> {
     Ok(Answer::xml(Tags::of_object(&stat(&call.bucket, call.key()).await?.attributes).xml()))
@@ -20,12 +20,12 @@ pub async fn delete(call: Call) -> Result<Answer> {
 }
 
 async fn set(call: &Call, tags: &Tags) -> Result<()> {
-    let object = call.present(call.key()).await?.ok_or_else(|| Error::no_such_key(call.key()))?;
-    let note = tags.note();
+    let object = call.stat_for_write(call.key()).await?.ok_or_else(|| Error::no_such_key(call.key()))?;
+    let note = tags.to_xattr();
     // Even setting the same value would change the ETag of a file that a mount has written.
-    if Note::Tags.get(&object.attributes) == note.as_deref() {
+    if Xattr::Tags.get(&object.attributes) == note.as_deref() {
         return Ok(());
     }
-    let set = call.bucket.set_attribute(&object, Note::Tags.name(), note.as_deref().map(str::as_bytes));
+    let set = call.bucket.set_attribute(&object, Xattr::Tags.name(), note.as_deref().map(str::as_bytes));
     set.await.map_err(Error::of_change)
 }

@@ -10,7 +10,7 @@ use crate::http::answer::Answer;
 use crate::http::error::{Error, Kind, Result};
 use crate::http::time;
 use crate::http::xml::Xml;
-use crate::model::metadata::{self, Note};
+use crate::model::metadata::{self, Xattr};
 use crate::model::parts;
 use client::Code;
 use client::objects::{
@@ -40,13 +40,14 @@ impl Upload {
     pub async fn open(call: &Call) -> Result<Upload> {
         let id = call.head.param("uploadId").filter(|id| is_id(id)).ok_or_else(no_upload)?;
         let directory = call.bucket.upload(id);
-        let (allowed, found) = tokio::join!(call.present(call.key()), directory.stat(b""));
+        let (allowed, found) = tokio::join!(call.stat_for_write(call.key()), directory.stat(b""));
         allowed?;
-        let attributes = found.map_err(|error| of_upload(error.into()))?.attributes;
-        if Note::UploadKey.get(&attributes) != Some(call.key()) || !is_shared(call, &attributes).await? {
+        let attributes = found.map_err(|error| upload_error(error.into()))?.attributes;
+        if Xattr::UploadKey.get(&attributes) != Some(call.key()) || !may_use_upload(call, &attributes).await?
+        {
             return Err(no_upload());
         }
-        let algorithm = Note::UploadChecksum.get(&attributes).and_then(|name| Algorithm::named(name).ok());
+        let algorithm = Xattr::UploadChecksum.get(&attributes).and_then(|name| Algorithm::named(name).ok());
         Ok(Upload { id: id.into(), directory, attributes, algorithm })
     }
 
@@ -59,7 +60,7 @@ impl Upload {
             self.drop_superseded().await?;
             added = put().await;
         }
-        added.map_err(|error| of_upload(Error::of_change(error)))
+        added.map_err(|error| upload_error(Error::of_change(error)))
     }
 
     /// Deletes the parts that were sent again with other data. Done only when the quota is exceeded: the newest version may come from a delayed request, and the client may choose an older one.
@@ -71,13 +72,13 @@ impl Upload {
         let deletions: Vec<Deletion> =
             parts::superseded(&self.files("").await?).into_iter().map(deletion).collect();
         // Another request may have deleted some of them, which frees the space just the same.
-        self.directory.delete(deletions).await.map(drop).map_err(|error| of_upload(error.into()))
+        self.directory.delete(deletions).await.map(drop).map_err(|error| upload_error(error.into()))
     }
 
     /// The upload's files in the order of their names, from the first one after `after`.
     pub async fn files(&self, after: &str) -> Result<Vec<Listed>> {
         let files = self.directory.list(b"", after.as_bytes(), true).take(FILES_MAX + 1);
-        let files: Vec<Listed> = files.try_collect().await.map_err(|error| of_upload(error.into()))?;
+        let files: Vec<Listed> = files.try_collect().await.map_err(|error| upload_error(error.into()))?;
         if files.len() > FILES_MAX {
             let message = format!("the upload has more than {FILES_MAX} versions of parts; abort it");
             return Err(Kind::InvalidRequest.because(message));
@@ -89,8 +90,8 @@ impl Upload {
 /// Whether the request's S3 key, which has a right to the key of this upload, may use the upload. An upload
 /// does not follow a renamed directory, so its object key may now lie in another user's directory. Hence it is only for the S3 key
 /// that has begun it, and for those that have a right to the whole bucket.
-pub(super) async fn is_shared(call: &Call, upload: &Attributes) -> client::Result<bool> {
-    let by = Note::UploadBy.get(upload).and_then(|number| number.parse().ok()).map(ClientNumber);
+pub(super) async fn may_use_upload(call: &Call, upload: &Attributes) -> client::Result<bool> {
+    let by = Xattr::UploadBy.get(upload).and_then(|number| number.parse().ok()).map(ClientNumber);
     if by == Some(call.s3_key.client) {
         return Ok(true);
     }
@@ -115,7 +116,7 @@ pub(super) fn no_upload() -> Error {
 }
 
 /// The error of a request that had the upload's directory as its bucket.
-fn of_upload(error: Error) -> Error {
+fn upload_error(error: Error) -> Error {
     if error.kind == Kind::NoSuchBucket { no_upload() } else { error }
 }
 
@@ -126,16 +127,16 @@ pub(super) async fn create(call: Call) -> Result<Answer> {
     let algorithm = call.head.header("x-amz-checksum-algorithm").map(Algorithm::named).transpose()?;
     let checksum_type = checksum::type_in_header(&call.head, algorithm)?.filter(|_| algorithm.is_some());
     let mut attributes = metadata::of_new_object(&call.head, key)?;
-    Note::UploadKey.add(&mut attributes, Some(key));
-    Note::UploadBy.add(&mut attributes, Some(call.s3_key.client.0.to_string()));
-    Note::UploadChecksum.add(&mut attributes, algorithm.map(Algorithm::name));
-    Note::UploadChecksumType.add(&mut attributes, checksum_type);
+    Xattr::UploadKey.add(&mut attributes, Some(key));
+    Xattr::UploadBy.add(&mut attributes, Some(call.s3_key.client.0.to_string()));
+    Xattr::UploadChecksum.add(&mut attributes, algorithm.map(Algorithm::name));
+    Xattr::UploadChecksumType.add(&mut attributes, checksum_type);
     call.bucket.stat_to_write(key.as_bytes()).await?;
     let random = rand::random::<u128>() >> (4 * TIME_DIGITS);
     let id = format!("{:0TIME_DIGITS$x}{random:020x}", time::now().as_millis());
     let (name, put) =
         (format!("{UPLOADS}/{id}/"), Put { condition: Condition::Absent, tag: None, attributes });
-    call.unrestricted().put(name.as_bytes(), Content::Empty, put).await.map_err(Error::of_change)?;
+    call.unrestricted_bucket().put(name.as_bytes(), Content::Empty, put).await.map_err(Error::of_change)?;
     let mut xml = Xml::new("InitiateMultipartUploadResult");
     xml.text("Bucket", &call.target.bucket).text("Key", key).text("UploadId", id);
     let answer = Answer::xml(xml).with_optional("x-amz-checksum-algorithm", algorithm.map(Algorithm::name));
@@ -145,8 +146,8 @@ pub(super) async fn create(call: Call) -> Result<Answer> {
 pub(super) async fn abort(call: Call) -> Result<Answer> {
     let upload = Upload::open(&call).await?;
     let ended = match call.shared.trash {
-        true => call.unrestricted().discard_upload(&upload.id).await,
-        false => call.unrestricted().delete_one(Deletion::Upload(upload.id.into())).await,
+        true => call.unrestricted_bucket().discard_upload(&upload.id).await,
+        false => call.unrestricted_bucket().delete_one(Deletion::Upload(upload.id.into())).await,
     };
     ended.map_err(Error::of_change)?;
     Ok(Answer::no_content())

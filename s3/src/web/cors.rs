@@ -2,14 +2,14 @@
 //! signature for all that is not public.
 
 use crate::http::answer::Answer;
-use crate::http::error::{Kind, Result, shown};
+use crate::http::error::{Kind, Result, quoted};
 use crate::http::request::Head;
 use crate::http::xml::Xml;
 use hyper::header::HeaderValue;
 
 const METHODS: [&str; 5] = ["GET", "HEAD", "PUT", "POST", "DELETE"];
 /// For how long a browser may remember the answer to a preflight request, in seconds.
-const REMEMBERED_SECONDS: u32 = 600;
+const MAX_AGE_SECONDS: u32 = 600;
 
 /// The origins that the operator has allowed. `*` stands for all.
 pub struct Cors(Vec<String>);
@@ -28,7 +28,7 @@ impl Cors {
         self.0.iter().map(String::as_str).find(|known| *known == "*" || known.as_bytes() == origin)
     }
 
-    /// Answers `OPTIONS`, with which a browser asks before it sends a request. `mark` adds the origin.
+    /// Answers `OPTIONS`, with which a browser asks before it sends a request. `add_headers` adds the origin.
     pub fn preflight(&self, head: &Head) -> Result<Answer> {
         let (Some(origin), Some(method)) =
             (head.header("origin"), head.header("access-control-request-method"))
@@ -39,21 +39,21 @@ impl Cors {
         if self.allowed(origin.as_bytes()).is_none() {
             return Err(Kind::AccessForbidden.because(format!(
                 "pages of the origin {} may not use this gateway; `cairn s3 --cors ORIGIN` allows that",
-                shown(origin)
+                quoted(origin)
             )));
         }
         if !METHODS.contains(&method) {
-            return Err(Kind::AccessForbidden.because(format!("S3 has no method {}", shown(method))));
+            return Err(Kind::AccessForbidden.because(format!("S3 has no method {}", quoted(method))));
         }
         let answer = Answer::ok()
             .with("access-control-allow-methods", METHODS.join(", "))
-            .with("access-control-max-age", REMEMBERED_SECONDS.to_string());
+            .with("access-control-max-age", MAX_AGE_SECONDS.to_string());
         Ok(answer
             .with_optional("access-control-allow-headers", head.header("access-control-request-headers")))
     }
 
     /// Lets a page of an allowed origin read an answer with all its headers, also if it is an error.
-    pub fn mark(&self, answer: Answer, origin: Option<&HeaderValue>) -> Answer {
+    pub fn add_headers(&self, answer: Answer, origin: Option<&HeaderValue>) -> Answer {
         if self.is_off() {
             return answer;
         }
@@ -69,7 +69,7 @@ impl Cors {
         let mut xml = Xml::new("CORSConfiguration");
         xml.element("CORSRule", |xml| {
             xml.each("AllowedOrigin", &self.0).each("AllowedMethod", METHODS).text("AllowedHeader", "*");
-            xml.text("ExposeHeader", "ETag").text("MaxAgeSeconds", REMEMBERED_SECONDS);
+            xml.text("ExposeHeader", "ETag").text("MaxAgeSeconds", MAX_AGE_SECONDS);
         });
         xml
     }
@@ -85,7 +85,7 @@ mod tests {
         let allows = |listed: &[&str], origin: &str| {
             let cors = Cors::new(listed.iter().map(|origin| (*origin).into()).collect());
             let asked = head("OPTIONS /b/k", &[("origin", origin), ("access-control-request-method", "PUT")]);
-            let marked = cors.mark(Answer::ok(), asked.headers.get("origin")).headers;
+            let marked = cors.add_headers(Answer::ok(), asked.headers.get("origin")).headers;
             assert_eq!(marked.contains_key("access-control-allow-origin"), cors.preflight(&asked).is_ok());
             assert_eq!(marked.contains_key("vary"), !listed.is_empty());
             cors.preflight(&asked).is_ok()

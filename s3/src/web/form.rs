@@ -5,10 +5,10 @@ pub mod policy;
 mod signature;
 mod unverified;
 
-pub use signature::FormClaim;
-pub use unverified::Unverified;
+pub use signature::FormSignature;
+pub use unverified::UnverifiedForms;
 
-use crate::http::error::{Error, Kind, Result, shown};
+use crate::http::error::{Error, Kind, Result, quoted};
 use crate::http::request::{Head, Target};
 use crate::model::metadata::{KEPT_HEADERS, Tags};
 use bytes::Bytes;
@@ -54,7 +54,7 @@ impl Fields {
         }
         match String::from_utf8(value) {
             Ok(value) if !self.0.contains_key(&name) => self.0.insert(name, value),
-            _ => return Err(malformed(format!("the field {} is repeated, or not UTF-8", shown(&name)))),
+            _ => return Err(malformed(format!("the field {} is repeated, or not UTF-8", quoted(&name)))),
         };
         Ok(())
     }
@@ -78,7 +78,9 @@ impl Fields {
         for (field, value) in &self.0 {
             let (name, value) = match field.as_str() {
                 "acl" => ("x-amz-acl", value.clone()),
-                "tagging" => ("x-amz-tagging", Tags::of_xml(value.as_bytes())?.note().unwrap_or_default()),
+                "tagging" => {
+                    ("x-amz-tagging", Tags::of_xml(value.as_bytes())?.to_xattr().unwrap_or_default())
+                }
                 name if name.starts_with("x-amz-")
                     || name == "content-md5"
                     || KEPT_HEADERS.contains(&name) =>
@@ -91,7 +93,7 @@ impl Fields {
                 (HeaderName::try_from(name), HeaderValue::from_bytes(value.as_bytes()))
             else {
                 return Err(
-                    Kind::InvalidArgument.because(format!("the field {} cannot be a header", shown(field)))
+                    Kind::InvalidArgument.because(format!("the field {} cannot be a header", quoted(field)))
                 );
             };
             headers.append(name, value);

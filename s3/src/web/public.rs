@@ -76,7 +76,7 @@ async fn first_with_right(
 }
 
 /// Redacts the cluster's paths and addresses from an error for an anonymous caller.
-pub fn screened(error: Error) -> Error {
+pub fn redact_error(error: Error) -> Error {
     match error.kind {
         Kind::AccessDenied | Kind::NoSuchBucket => not_public(),
         kind if kind.status().is_server_error() && kind != Kind::SlowDown => {
@@ -98,7 +98,7 @@ mod tests {
     #[test]
     fn a_stranger_learns_no_addresses_or_paths() {
         for kind in [Kind::ServiceUnavailable, Kind::InternalError, Kind::NoSuchBucket, Kind::AccessDenied] {
-            assert!(!screened(kind.because("10.0.0.1")).message.contains("10.0.0.1"));
+            assert!(!redact_error(kind.because("10.0.0.1")).message.contains("10.0.0.1"));
         }
     }
 }

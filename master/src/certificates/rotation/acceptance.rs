@@ -13,19 +13,19 @@ use std::time::{Duration, Instant};
 
 /// Timeout for acquiring the lock, and again for the check itself. The request is then refused, and the
 /// caller retries.
-const LIMIT: Duration = Duration::from_secs(4);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(4);
 /// After this time a majority is enough: one master that cannot write its file must not keep everybody out.
-const ALL_WITHIN: Duration = Duration::from_secs(2);
+const WAIT_FOR_ALL: Duration = Duration::from_secs(2);
 /// How long another master has to accept a connection.
 const DIAL_LIMIT: Duration = Duration::from_secs(2);
 /// Pause between two attempts.
-const AGAIN: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// The trusted authorities at the time when the masters' credentials were last found to be up to date.
 #[derive(Default)]
-pub struct Acceptance(tokio::sync::Mutex<Vec<PublicKey>>);
+pub struct CertificateAcceptance(tokio::sync::Mutex<Vec<PublicKey>>);
 
-impl Acceptance {
+impl CertificateAcceptance {
     /// Waits until the masters accept a certificate that is signed by the present state. The caller has to
     /// sign before it waits for anything else.
     ///
@@ -35,9 +35,9 @@ impl Acceptance {
         let why = "the masters have not followed the rotation yet; their logs say why";
         let late = |_| Refusal::new(Code::Unavailable, why);
         // One request at a time probes the other masters, with a fresh timeout: otherwise no queued request
-        // would last until `ALL_WITHIN`.
-        let mut followed = tokio::time::timeout(LIMIT, self.0.lock()).await.map_err(late)?;
-        tokio::time::timeout(LIMIT, Self::until_followed(master, &mut followed)).await.map_err(late)?
+        // would last until `WAIT_FOR_ALL`.
+        let mut followed = tokio::time::timeout(WAIT_TIMEOUT, self.0.lock()).await.map_err(late)?;
+        tokio::time::timeout(WAIT_TIMEOUT, Self::until_followed(master, &mut followed)).await.map_err(late)?
     }
 
     async fn until_followed(master: &Master, followed: &mut Vec<PublicKey>) -> Result<(), Refusal> {
@@ -53,21 +53,21 @@ impl Acceptance {
             }
             if has_followed {
                 let group = master.leader.members().ok_or(Code::NotLeader)?;
-                let lacking = lacking_in(&group, &trial_member(master)?).await;
-                if are_enough(&group, &lacking, began.elapsed()) {
+                let rejecting = rejecting_followers(&group, &probe_identity(master)?).await;
+                if may_sign(&group, &rejecting, began.elapsed()) {
                     // The state may have changed meanwhile.
                     *followed = trusted;
                     continue;
                 }
             }
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 }
 
 /// A probe identity, with the kind of certificate that a new member would get. The masters do not know its key, so it can do
 /// nothing that this master could not.
-fn trial_member(master: &Master) -> Result<Introduction, Refusal> {
+fn probe_identity(master: &Master) -> Result<Introduction, Refusal> {
     let unusable = |error: String| Refusal::new(Code::Unavailable, format!("the authority's key: {error}"));
     let state = master.leader.state();
     let latest = state.access().authority().ok_or(Code::Unavailable)?;
@@ -79,7 +79,7 @@ fn trial_member(master: &Master) -> Result<Introduction, Refusal> {
 }
 
 /// The followers to which this caller cannot connect.
-async fn lacking_in(group: &Members, who: &Introduction) -> Vec<u64> {
+async fn rejecting_followers(group: &Members, who: &Introduction) -> Vec<u64> {
     let followers = group.all.iter().filter(|(id, _)| **id != group.leader);
     let tried =
         join_all(followers.map(|(id, member)| async move { (*id, accepts(member, who).await) })).await;
@@ -90,14 +90,14 @@ async fn accepts(master: &Member, who: &Introduction) -> bool {
     master.live && Conn::dial_as(&master.addr, who, Expected::Master, DIAL_LIMIT).await.is_ok()
 }
 
-/// Whether the leader may sign although the masters in `lacking` reject new certificates. A majority must
+/// Whether the leader may sign although the masters in `rejecting` reject new certificates. A majority must
 /// accept them: then some master can always redirect the new member to the next leader, where the member
 /// retries.
-fn are_enough(group: &Members, lacking: &[u64], waited: Duration) -> bool {
+fn may_sign(group: &Members, rejecting: &[u64], waited: Duration) -> bool {
     let voters = || group.all.iter().filter(|(_, member)| member.votes);
-    let has_majority = 2 * voters().filter(|(id, _)| !lacking.contains(id)).count() > voters().count();
-    let is_about_to_follow = |id: &u64| group.all[id].has_caught_up() && waited < ALL_WITHIN;
-    has_majority && !lacking.iter().any(is_about_to_follow)
+    let has_majority = 2 * voters().filter(|(id, _)| !rejecting.contains(id)).count() > voters().count();
+    let is_about_to_follow = |id: &u64| group.all[id].has_caught_up() && waited < WAIT_FOR_ALL;
+    has_majority && !rejecting.iter().any(is_about_to_follow)
 }
 
 #[cfg(test)]
@@ -108,8 +108,8 @@ mod tests {
     fn the_leader_waits_a_while_for_all_masters_that_answer_and_always_for_a_majority() {
         let member = |id: u64| (id, Member { addr: String::new(), votes: id < 4, live: id != 3, behind: 0 });
         let group = Members { leader: 1, all: (1..=4).map(member).collect() };
-        assert!(are_enough(&group, &[3], Duration::ZERO), "it does not answer");
-        assert!(!are_enough(&group, &[3, 4], Duration::ZERO) && are_enough(&group, &[3, 4], ALL_WITHIN));
-        assert!(!are_enough(&group, &[2, 3], LIMIT), "master 4 has no vote");
+        assert!(may_sign(&group, &[3], Duration::ZERO), "it does not answer");
+        assert!(!may_sign(&group, &[3, 4], Duration::ZERO) && may_sign(&group, &[3, 4], WAIT_FOR_ALL));
+        assert!(!may_sign(&group, &[2, 3], WAIT_TIMEOUT), "master 4 has no vote");
     }
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 /// After a rotation, certificates of the earlier authority are accepted for this time, until all masters have
 /// new ones.
-const ACCEPT_FOR: Duration = Duration::from_secs(5);
+const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// Whether the state is older than the credential, as it is for a while after a start: it lacks the latest
 /// authority, or still has one that the credential has given up.
@@ -19,14 +19,14 @@ pub fn is_state_older(own: &[PublicKey], trusted: &[PublicKey]) -> bool {
 /// Authorities that the state has retired but the credential still trusts, each with the time when that was
 /// noticed.
 #[derive(Default)]
-pub struct Ended(BTreeMap<PublicKey, Instant>);
+pub struct RetiredAuthorities(BTreeMap<PublicKey, Instant>);
 
-impl Ended {
+impl RetiredAuthorities {
     /// The authorities that the credential should trust now.
     pub fn accepted(&mut self, own: &[PublicKey], trusted: &[PublicKey], now: Instant) -> Vec<PublicKey> {
         self.0.retain(|key, _| own.contains(key));
         let ended = own.iter().filter(|key| !trusted.contains(key));
-        let recent = ended.filter(|key| now < *self.0.entry(**key).or_insert(now) + ACCEPT_FOR);
+        let recent = ended.filter(|key| now < *self.0.entry(**key).or_insert(now) + GRACE_PERIOD);
         trusted.iter().chain(recent).copied().collect()
     }
 }
@@ -51,12 +51,12 @@ mod tests {
 
     #[test]
     fn the_next_rotation_neither_waits_for_an_ended_authority_nor_prolongs_it() {
-        let (mut ended, began) = (Ended::default(), Instant::now());
-        let (half, end) = (began + ACCEPT_FOR / 2, began + ACCEPT_FOR);
+        let (mut ended, began) = (RetiredAuthorities::default(), Instant::now());
+        let (half, end) = (began + GRACE_PERIOD / 2, began + GRACE_PERIOD);
         assert_eq!(ended.accepted(&[B, A], &[B], began), [B, A]);
         assert_eq!(ended.accepted(&[B, A], &[C, B], half), [C, B, A]);
         assert_eq!(ended.accepted(&[C, B, A], &[C], half), [C, B, A]);
         assert_eq!(ended.accepted(&[C, B, A], &[C], end), [C, B]);
-        assert_eq!(ended.accepted(&[C, B], &[C], half + ACCEPT_FOR), [C]);
+        assert_eq!(ended.accepted(&[C, B], &[C], half + GRACE_PERIOD), [C]);
     }
 }

@@ -96,7 +96,7 @@ impl Certificate {
         state.recover_masters(self.master, next);
         crate::directory::credential::save(&config.dir, &self.file.renewed(names(state), None))?;
         match self.master.shown_as {
-            Some(lost) => crate::directory::credential::save_shown_as(&config.dir, lost),
+            Some(lost) => crate::directory::credential::save_borrowed_id(&config.dir, lost),
             None => Ok(()),
         }
     }

@@ -10,7 +10,7 @@ use common::wire::health::events::Event;
 use maud::{Markup, html};
 
 /// The main page shows this many events, and as many clients.
-const FIRST: usize = 5;
+const TOP_ROWS: usize = 5;
 /// Maximum number of rows on the clients page.
 const CLIENTS_MAX: usize = 200;
 /// A point in a chart of the day stands for this many minutes.
@@ -82,7 +82,7 @@ pub fn latest_events(events: &[Event]) -> Markup {
     html! {
         section {
             h2 { "Latest events" }
-            (html::events(events.iter().rev().take(FIRST)))
+            (html::events(events.iter().rev().take(TOP_ROWS)))
             p.note { a href="/events" { "More events" } }
         }
     }
@@ -109,7 +109,7 @@ pub fn busiest_clients(clients: &[ClientLoad]) -> Markup {
     html! {
         section {
             h2 { "Busiest clients" }
-            (table(&clients[..clients.len().min(FIRST)]))
+            (table(&clients[..clients.len().min(TOP_ROWS)]))
             p.note { a href="/clients" { "All clients" } }
         }
     }

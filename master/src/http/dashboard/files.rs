@@ -1,6 +1,6 @@
 //! The pages about files and directories: names, sizes and chunks, but no contents.
 
-use super::page::{Tab, document, fill};
+use super::page::{Tab, document, usage_bar};
 use super::view::{ChunkRow, Files, FilesView};
 use crate::http::html::text::{bytes, counted, name, whole};
 use common::StoreId;
@@ -12,7 +12,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_e
 pub fn files_page(view: &FilesView) -> String {
     let content = html! {
         section {
-            (way(&view.path))
+            (breadcrumbs(&view.path))
             @match &view.found {
                 Err(why) => { p.answer.at-risk { (why) } }
                 Ok(Files::Directory { entries, more }) => { (directory(&view.path, entries, *more)) }
@@ -27,14 +27,14 @@ pub fn files_page(view: &FilesView) -> String {
 fn steps(path: &[u8]) -> Vec<(String, Vec<u8>)> {
     let parts = path.split(|byte| *byte == b'/').filter(|part| !part.is_empty());
     let step = |above: &mut Vec<u8>, part: &[u8]| {
-        *above = below(above, part);
+        *above = child_path(above, part);
         Some((name(part), above.clone()))
     };
     parts.scan(vec![], step).collect()
 }
 
 /// Breadcrumbs: the path, with a link to each ancestor.
-fn way(path: &[u8]) -> Markup {
+fn breadcrumbs(path: &[u8]) -> Markup {
     let steps = steps(path);
     html! {
         h2.way {
@@ -60,9 +60,9 @@ pub fn directory(path: &[u8], entries: &[SizedEntry], more: bool) -> Markup {
                 @for SizedEntry { name: entry, is_directory, usage } in entries {
                     tr {
                         td.item {
-                            a href=(link(&below(path, entry))) { (name(entry)) @if *is_directory { "/" } }
+                            a href=(link(&child_path(path, entry))) { (name(entry)) @if *is_directory { "/" } }
                             @if let Some(max) = usage.quota.bytes {
-                                div.note { (fill(usage.bytes, max)) " of a quota of " (bytes(max)) }
+                                div.note { (usage_bar(usage.bytes, max)) " of a quota of " (bytes(max)) }
                             }
                         }
                         td.number { @if *is_directory { (whole(usage.entries)) } }
@@ -100,7 +100,7 @@ fn file(length: u64, chunks: &[ChunkRow], count: u32) -> Markup {
 }
 
 /// The path of a name in a directory.
-fn below(dir: &[u8], name: &[u8]) -> Vec<u8> {
+fn child_path(dir: &[u8], name: &[u8]) -> Vec<u8> {
     let dir = dir.strip_suffix(b"/").unwrap_or(dir);
     [dir, b"/", name].concat()
 }
@@ -139,10 +139,10 @@ mod tests {
         let shown = files_page(&FilesView { path: path.clone(), found });
         assert!(shown.contains("&lt;script&gt;") && is_harmless(&shown), "{shown}");
         assert!(shown.contains(r"\xff\n") && shown.contains("1.5 KiB"), "{shown}");
-        let address = link(&below(&path, b"a b"));
+        let address = link(&child_path(&path, b"a b"));
         assert!(shown.contains(&address) && !address.contains(['<', '"', ' ']), "{address}");
         let (_, query) = address.split_once('?').unwrap();
-        assert_eq!(path_in(query), Some(below(&path, b"a b")));
+        assert_eq!(path_in(query), Some(child_path(&path, b"a b")));
         let stores = vec![StoreId(3), StoreId(1)];
         let chunks = vec![ChunkRow { handle: ChunkHandle(7), start: 0, length: 10, code: None, stores }];
         let found = Ok(Files::File { length: 10, chunks, count: 1 });
@@ -154,7 +154,7 @@ mod tests {
     fn addresses_lead_to_paths() {
         assert_eq!(path_in(""), None);
         assert_eq!(path_in("a=b&path=/x%2fy%00%zz%4").as_deref(), Some(&b"/x/y\0%zz%4"[..]));
-        assert_eq!(below(b"/", b"a"), b"/a");
+        assert_eq!(child_path(b"/", b"a"), b"/a");
         let above = steps(b"/a b/c");
         assert_eq!(above, [("a b".to_owned(), b"/a b".to_vec()), ("c".to_owned(), b"/a b/c".to_vec())]);
         assert!(steps(b"/").is_empty());

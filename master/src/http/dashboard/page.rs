@@ -1,7 +1,7 @@
 //! Renders the dashboard as HTML. `maud` escapes all strings, including file names.
 
-use super::view::{Found, Safety, Unknown, View, safety, title_of};
-use super::{NO_NAMES, activity, files};
+use super::view::{ClusterReport, NoReport, Safety, View, safety, title_of};
+use super::{NAMES_HIDDEN_NOTICE, activity, files};
 use crate::http::html::text::{age, bytes, counted, duration, number, whole};
 use crate::http::html::with_commands;
 use common::load::Load;
@@ -35,21 +35,21 @@ pub fn page(view: &View) -> String {
             (data(found))
             (problems(&found.health.problems, found.stores.iter().any(|store| found.state_of(store).1)))
             div.halves { (space(found)) (repair(found)) }
-            @match &found.named {
-                Some(named) => {
+            @match &found.restricted {
+                Some(restricted) => {
                     div.halves {
-                        (activity::latest_events(&named.events))
-                        section { h2 { "Largest directories and files" } (files::directory(b"/", &named.largest, false)) }
+                        (activity::latest_events(&restricted.events))
+                        section { h2 { "Largest directories and files" } (files::directory(b"/", &restricted.largest, false)) }
                     }
-                    (activity::busiest_clients(&named.clients))
+                    (activity::busiest_clients(&restricted.clients))
                 }
-                None => { section { p.note { (with_commands(NO_NAMES)) } } }
+                None => { section { p.note { (with_commands(NAMES_HIDDEN_NOTICE)) } } }
             }
             (activity::load(&found.minutes))
             (masters(found))
             (servers(found))
         },
-        Err(unknown) => headless(unknown),
+        Err(unknown) => leaderless_page(unknown),
     };
     let content = html! {
         (content)
@@ -70,7 +70,7 @@ pub fn page(view: &View) -> String {
 
 /// The page for a visitor who may not see names.
 pub fn refusal() -> String {
-    document("Cairn", Tab::None, &html! { section { p { (with_commands(NO_NAMES)) } } })
+    document("Cairn", Tab::None, &html! { section { p { (with_commands(NAMES_HIDDEN_NOTICE)) } } })
 }
 
 /// A whole page.
@@ -107,7 +107,7 @@ pub fn document(title: &str, tab: Tab, content: &Markup) -> String {
 }
 
 /// The page while the masters have no leader: nothing is known then, and nothing is called safe.
-fn headless(unknown: &Unknown) -> Markup {
+fn leaderless_page(unknown: &NoReport) -> Markup {
     html! {
         section.at-risk {
             h2 { "Is my data safe?" }
@@ -119,7 +119,7 @@ fn headless(unknown: &Unknown) -> Markup {
     }
 }
 
-fn data(found: &Found) -> Markup {
+fn data(found: &ClusterReport) -> Markup {
     let chunks = &found.health.chunks;
     let (level, answer) = safety(chunks);
     let class = match level {
@@ -179,14 +179,14 @@ fn matrix(chunks: &[(u8, u8, u64)]) -> Markup {
     }
 }
 
-/// `has_doubts` tells whether a store is down or suspected, which may pass by itself.
-fn problems(problems: &[Problem], has_doubts: bool) -> Markup {
+/// `has_unhealthy_store` tells whether a store is down or suspected, which may pass by itself.
+fn problems(problems: &[Problem], has_unhealthy_store: bool) -> Markup {
     html! {
         section {
             h2 { "Problems" }
             @if problems.is_empty() {
                 p {
-                    @if has_doubts { "None yet. A server that stays slow for a minute is reported here." }
+                    @if has_unhealthy_store { "None yet. A server that stays slow for a minute is reported here." }
                     @else { "None. Nothing needs your attention." }
                 }
             }
@@ -213,7 +213,7 @@ fn problems(problems: &[Problem], has_doubts: bool) -> Markup {
     }
 }
 
-fn masters(found: &Found) -> Markup {
+fn masters(found: &ClusterReport) -> Markup {
     html! {
         section {
             h2 { "Masters" }
@@ -233,7 +233,7 @@ fn masters(found: &Found) -> Markup {
 }
 
 /// The stores, those that need attention first.
-fn servers(found: &Found) -> Markup {
+fn servers(found: &ClusterReport) -> Markup {
     let loads = found.loads();
     let mut stores: Vec<&StoreInfo> = found.stores.iter().collect();
     stores.sort_by_key(|store| (!found.state_of(store).1, store.store));
@@ -259,7 +259,7 @@ fn servers(found: &Found) -> Markup {
                         td data-label="Server" { (store.server.to_string()) }
                         td.item data-label="Host" { (found.hosts.get(&store.store).map_or("–", String::as_str)) }
                         td.item data-label="Rack" { (store.rack) }
-                        td data-label="Full" { (fill(store.used, store.capacity)) }
+                        td data-label="Full" { (usage_bar(store.used, store.capacity)) }
                         (cell("Operations/s", shown(load, |load| number(load.operations()))))
                         (cell("MB/s", shown(load, |load| number(load.bytes() / 1e6))))
                         (cell("Latency (p99)", shown(load, |load| duration(load.p99_us()))))
@@ -279,7 +279,7 @@ fn shown(load: Option<&Load>, text: impl FnOnce(&Load) -> String) -> String {
 }
 
 /// A bar that shows how full something is.
-pub fn fill(used: u64, capacity: u64) -> Markup {
+pub fn usage_bar(used: u64, capacity: u64) -> Markup {
     let percent = (used as f64 * 100.0 / capacity.max(1) as f64).min(100.0);
     let text = if used > 0 && percent < 1.0 { "< 1 %".into() } else { format!("{percent:.0} %") };
     let class = if percent >= 85.0 { "bar high" } else { "bar" };
@@ -324,7 +324,7 @@ fn accounts(&Accounts { unfinished, files, open, trash, snapshots }: &Accounts) 
     html! { (crate::http::html::facts(&all.map(|(name, size)| (name, bytes(size))))) p.note { "without further replicas" } }
 }
 
-fn space(found: &Found) -> Markup {
+fn space(found: &ClusterReport) -> Markup {
     let ((capacity, used), (servers, racks)) = (found.capacity_and_used(), found.servers_and_racks());
     html! {
         section {
@@ -334,7 +334,7 @@ fn space(found: &Found) -> Markup {
                 "on " (counted(servers, "server", "servers")) " in " (counted(racks, "rack", "racks"))
                 @if found.lacks_servers() { ", with fewer copies than wanted" }
             }
-            p { (fill(used, capacity)) " of " (bytes(capacity)) " on all disks is used" }
+            p { (usage_bar(used, capacity)) " of " (bytes(capacity)) " on all disks is used" }
             @if let Some(found) = &found.accounts { (accounts(found)) }
             (erasure(&found.erasure))
             @if let Some((rack, free)) = found.smallest_rack() {
@@ -352,7 +352,7 @@ fn space(found: &Found) -> Markup {
     }
 }
 
-fn repair(found: &Found) -> Markup {
+fn repair(found: &ClusterReport) -> Markup {
     let (items, count) = &found.repairs;
     let active = items.iter().filter(|item| item.target.is_some()).count() as u64;
     let is_complete = safety(&found.health.chunks).0 == Safety::Safe;
@@ -395,7 +395,7 @@ pub fn is_harmless(page: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::view::Named;
+    use super::super::view::Restricted;
     use super::*;
     use common::wire::health::HealthReport;
     use common::wire::health::events::{Event, EventKind, Note};
@@ -403,11 +403,11 @@ mod tests {
 
     const EVIL: &str = "<script>alert(1)</script>";
 
-    fn view(found: Result<Found, Unknown>) -> View {
+    fn view(found: Result<ClusterReport, NoReport>) -> View {
         View { master: 1, cluster: "00000000000000aa".into(), found }
     }
 
-    fn found() -> Found {
+    fn found() -> ClusterReport {
         let problem = Problem {
             code: "ONE_REPLICA".into(),
             severity: Severity::Critical,
@@ -427,7 +427,7 @@ mod tests {
             doubted: false,
             given_up: false,
         };
-        Found {
+        ClusterReport {
             leader: Some(2),
             masters: vec![(1, "h1:7000".into(), true), (2, "h2:7000".into(), true)],
             health: HealthReport {
@@ -436,7 +436,7 @@ mod tests {
                 usable_free: 5 << 30,
             },
             stores: vec![store],
-            ..Found::default()
+            ..ClusterReport::default()
         }
     }
 
@@ -470,7 +470,7 @@ mod tests {
             wall_ns: 0,
             note: Note::new(EventKind::Change, "X", "", "deleted /payroll"),
         }];
-        found.named = Some(Named { events, ..Named::default() });
+        found.restricted = Some(Restricted { events, ..Restricted::default() });
         let view = view(Ok(found));
         assert_eq!(page(&view).matches("payroll").count(), 2);
         let page = page(&view.without_names());
@@ -482,11 +482,11 @@ mod tests {
 
     #[test]
     fn without_a_leader_nothing_is_called_safe() {
-        let page = page(&view(Err(Unknown { why: format!("no answer {EVIL}"), problem: None })));
+        let page = page(&view(Err(NoReport { why: format!("no answer {EVIL}"), problem: None })));
         assert!(page.contains("Unknown: no leading master answers.") && is_harmless(&page), "{page}");
         assert!(!page.contains("Problems"), "they are unknown");
         let problem = found().health.problems.remove(0);
-        let page = super::page(&view(Err(Unknown { why: String::new(), problem: Some(problem) })));
+        let page = super::page(&view(Err(NoReport { why: String::new(), problem: Some(problem) })));
         assert!(page.contains("ONE_REPLICA") && page.contains("Start cs2."), "{page}");
     }
 }

@@ -1,6 +1,6 @@
 //! Fetches the dashboard's data from the leader like any client, so that all masters show the same page.
 
-use super::view::{ChunkRow, Files, FilesView, Found, Named, Unknown, View, Work};
+use super::view::{AdminState, ChunkRow, ClusterReport, Files, FilesView, NoReport, Restricted, View};
 use crate::server::Master;
 use common::limits::{LAYOUT_PAGE_MAX, LIST_PAGE_MAX};
 use common::wire::Caller;
@@ -18,42 +18,42 @@ use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 
 /// Time limit for the answers of the leading master.
-const LIMIT: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the main page's data is cached, so that open browsers share one fetch.
-const KEPT: Duration = Duration::from_secs(1);
+const VIEW_TTL: Duration = Duration::from_secs(1);
 /// How long the sizes in the root directory are cached. The query scans all its entries.
-const LARGEST_KEPT: Duration = Duration::from_secs(10);
+const LARGEST_TTL: Duration = Duration::from_secs(10);
 /// Number of largest entries, and of events, on the main page.
-const FIRST: u32 = 5;
+const TOP_ROWS: u32 = 5;
 /// Maximum number of rows on the events page.
 const EVENTS_MAX: u32 = 200;
 /// How long the list of servers in drain or maintenance is cached. The query counts their chunks.
-const WORKS_KEPT: Duration = Duration::from_secs(10);
+const ADMIN_STATES_TTL: Duration = Duration::from_secs(10);
 /// Maximum number of entries or chunks on a page.
 const ITEMS_MAX: u32 = 1000;
 const _: () = assert!(ITEMS_MAX <= LIST_PAGE_MAX && ITEMS_MAX <= LAYOUT_PAGE_MAX);
 
 /// Cached replies of the leader.
 #[derive(Default)]
-struct Last {
-    view: Kept<Arc<View>>,
-    latest: Kept<Vec<StoreHistory>>,
-    largest: Kept<Vec<SizedEntry>>,
-    works: Kept<BTreeMap<ServerId, Work>>,
+struct ReplyCache {
+    view: Cached<Arc<View>>,
+    latest: Cached<Vec<StoreHistory>>,
+    largest: Cached<Vec<SizedEntry>>,
+    admin_states: Cached<BTreeMap<ServerId, AdminState>>,
     /// Since when there has been no leader.
-    headless: Option<Instant>,
+    leaderless_since: Option<Instant>,
 }
 
 /// A cached value with its expiry time.
-struct Kept<T>(Option<(Instant, T)>);
+struct Cached<T>(Option<(Instant, T)>);
 
-impl<T> Default for Kept<T> {
-    fn default() -> Kept<T> {
-        Kept(None)
+impl<T> Default for Cached<T> {
+    fn default() -> Cached<T> {
+        Cached(None)
     }
 }
 
-impl<T: Clone> Kept<T> {
+impl<T: Clone> Cached<T> {
     fn get(&self) -> Option<T> {
         self.0.as_ref().filter(|(end, _)| Instant::now() < *end).map(|(_, kept)| kept.clone())
     }
@@ -69,7 +69,7 @@ pub struct Source {
     id: u64,
     cluster: String,
     masters: Masters,
-    last: Mutex<Last>,
+    last: Mutex<ReplyCache>,
 }
 
 fn unexpected<T>() -> Result<T, String> {
@@ -91,8 +91,8 @@ impl Source {
         }
     }
 
-    async fn ask(&self, request: MasterRequest) -> Result<MasterReply, String> {
-        match self.masters.ask(&request, Wait::Short, Instant::now() + LIMIT).await {
+    async fn query(&self, request: MasterRequest) -> Result<MasterReply, String> {
+        match self.masters.ask(&request, Wait::Short, Instant::now() + REQUEST_TIMEOUT).await {
             Ok(MasterReply::Refused { code, about, .. }) => Err(Refusal { code, about }.to_string()),
             Ok(reply) => Ok(reply),
             Err(unanswered) => Err(unanswered.to_string()),
@@ -108,34 +108,39 @@ impl Source {
         }
         let found = match self.find(&mut last).await {
             Ok(found) => Ok(found),
-            Err(why) => Err(self.explain(why, addrs, &mut last.headless).await),
+            Err(why) => Err(self.explain(why, addrs, &mut last.leaderless_since).await),
         };
         if found.is_ok() {
-            last.headless = None;
+            last.leaderless_since = None;
         }
-        last.view.put(Arc::new(View { master: self.id, cluster: self.cluster.clone(), found }), KEPT)
+        last.view.put(Arc::new(View { master: self.id, cluster: self.cluster.clone(), found }), VIEW_TTL)
     }
 
     /// Asks the masters at these addresses why none answers as the leader.
-    async fn explain(&self, why: String, addrs: &[String], headless: &mut Option<Instant>) -> Unknown {
+    async fn explain(
+        &self,
+        why: String,
+        addrs: &[String],
+        leaderless_since: &mut Option<Instant>,
+    ) -> NoReport {
         let answers = self.masters.statuses(addrs).await;
         let leads = |status: &Status| status.leader == Some(status.id);
         if answers.values().any(leads) && answers.len() > addrs.len() / 2 {
-            return Unknown { why, problem: None };
+            return NoReport { why, problem: None };
         }
-        let since = headless.get_or_insert_with(Instant::now);
-        Unknown { why, problem: Some(no_leader::problem(&answers, addrs, since.elapsed())) }
+        let since = leaderless_since.get_or_insert_with(Instant::now);
+        NoReport { why, problem: Some(no_leader::problem(&answers, addrs, since.elapsed())) }
     }
 
-    async fn find(&self, last: &mut Last) -> Result<Found, String> {
+    async fn find(&self, last: &mut ReplyCache) -> Result<ClusterReport, String> {
         // Without a leader, this is the only request that waits for one.
-        let MasterReply::HealthReport(health) = self.ask(MasterRequest::HealthReport).await? else {
+        let MasterReply::HealthReport(health) = self.query(MasterRequest::HealthReport).await? else {
             return unexpected();
         };
         let (status, stores, repairs) = tokio::try_join!(
-            self.ask(MasterRequest::Status),
-            self.ask(MasterRequest::Stores),
-            self.ask(MasterRequest::Repairs),
+            self.query(MasterRequest::Status),
+            self.query(MasterRequest::Stores),
+            self.query(MasterRequest::Repairs),
         )?;
         let (
             MasterReply::Status(status),
@@ -146,72 +151,73 @@ impl Source {
             return unexpected();
         };
         let details = MasterRequest::StoreDetails { after: StoreId(0), limit: LIST_PAGE_MAX };
-        let hosts = match self.ask(details).await {
+        let hosts = match self.query(details).await {
             Ok(MasterReply::StoreDetails(details)) => details,
             // Not all masters support store details yet.
             _ => vec![],
         };
-        let erasure = match self.ask(MasterRequest::Erasure { path: b"/".to_vec() }).await {
+        let erasure = match self.query(MasterRequest::Erasure { path: b"/".to_vec() }).await {
             Ok(MasterReply::Erasure(report)) => report,
             // The leading master is of an earlier build, so nothing is coded.
             _ => ErasureReport::default(),
         };
-        let minutes = match self.ask(MasterRequest::Minutes).await {
+        let minutes = match self.query(MasterRequest::Minutes).await {
             Ok(MasterReply::Minutes(minutes)) => minutes,
             _ => vec![],
         };
-        let accounts = match self.ask(MasterRequest::Accounts { after: FileId(0), limit: 1 }).await {
+        let accounts = match self.query(MasterRequest::Accounts { after: FileId(0), limit: 1 }).await {
             Ok(MasterReply::Accounts(page)) => page.cluster,
             _ => None,
         };
         let largest = match last.largest.get() {
             Some(largest) => largest,
-            None => last.largest.put(self.largest(b"/", FIRST).await.unwrap_or_default(), LARGEST_KEPT),
+            None => last.largest.put(self.largest(b"/", TOP_ROWS).await.unwrap_or_default(), LARGEST_TTL),
         };
-        let (events, clients) = tokio::join!(self.last_events(FIRST), self.clients());
-        let named =
-            Named { largest, events: events.unwrap_or_default(), clients: clients.unwrap_or_default() };
+        let (events, clients) = tokio::join!(self.last_events(TOP_ROWS), self.clients());
+        let restricted =
+            Restricted { largest, events: events.unwrap_or_default(), clients: clients.unwrap_or_default() };
         stores.retain(|store| !store.given_up);
-        Ok(Found {
+        Ok(ClusterReport {
             leader: status.leader,
             masters: status.masters,
             health,
             stores,
             hosts: hosts.into_iter().map(|(store, details)| (store, details.host)).collect(),
-            works: self.works(&mut last.works).await?,
+            admin_states: self.admin_states(&mut last.admin_states).await?,
             latest: self.latest(&mut last.latest).await?,
             minutes,
             accounts,
-            named: Some(named),
+            restricted: Some(restricted),
             repairs: (items, count),
             erasure,
         })
     }
 
-    async fn works(
+    async fn admin_states(
         &self,
-        kept: &mut Kept<BTreeMap<ServerId, Work>>,
-    ) -> Result<BTreeMap<ServerId, Work>, String> {
-        if let Some(works) = kept.get() {
-            return Ok(works);
+        kept: &mut Cached<BTreeMap<ServerId, AdminState>>,
+    ) -> Result<BTreeMap<ServerId, AdminState>, String> {
+        if let Some(admin_states) = kept.get() {
+            return Ok(admin_states);
         }
-        let asked = tokio::try_join!(self.ask(MasterRequest::Drains), self.ask(MasterRequest::Maintenance))?;
+        let asked =
+            tokio::try_join!(self.query(MasterRequest::Drains), self.query(MasterRequest::Maintenance))?;
         let (MasterReply::Drains(drains), MasterReply::Maintained(maintained)) = asked else {
             return unexpected();
         };
-        let drains = drains.into_iter().map(|item| (item.server, Work::Drain));
+        let drains = drains.into_iter().map(|item| (item.server, AdminState::Drain));
         // A server whose maintenance has expired counts as a normal one.
         let maintained = maintained.into_iter().filter(|item| item.left_ms > 0);
-        let works = drains.chain(maintained.map(|item| (item.server, Work::Maintenance)));
-        Ok(kept.put(works.collect(), WORKS_KEPT))
+        let admin_states = drains.chain(maintained.map(|item| (item.server, AdminState::Maintenance)));
+        Ok(kept.put(admin_states.collect(), ADMIN_STATES_TTL))
     }
 
     /// The last two reports of each store.
-    async fn latest(&self, kept: &mut Kept<Vec<StoreHistory>>) -> Result<Vec<StoreHistory>, String> {
+    async fn latest(&self, kept: &mut Cached<Vec<StoreHistory>>) -> Result<Vec<StoreHistory>, String> {
         if let Some(latest) = kept.get() {
             return Ok(latest);
         }
-        match self.ask(MasterRequest::Figures { after_ms: 0, limit: 2 }).await? {
+        match self.query(MasterRequest::Figures { after_ms: 0, limit: 2 }).await? {
             MasterReply::Figures(latest) => Ok(kept.put(latest, Duration::from_millis(FIGURES_MS))),
             _ => unexpected(),
         }
@@ -224,7 +230,7 @@ impl Source {
 
     async fn last_events(&self, last: u32) -> Result<Vec<Event>, String> {
         match self
-            .ask(MasterRequest::Events(EventQuery { last: Some(last), ..EventQuery::default() }))
+            .query(MasterRequest::Events(EventQuery { last: Some(last), ..EventQuery::default() }))
             .await?
         {
             MasterReply::Events(page) => Ok(page.events),
@@ -234,14 +240,14 @@ impl Source {
 
     /// The clients, the busiest first.
     pub async fn clients(&self) -> Result<Vec<ClientLoad>, String> {
-        match self.ask(MasterRequest::Clients).await? {
+        match self.query(MasterRequest::Clients).await? {
             MasterReply::Clients(clients) => Ok(clients),
             _ => unexpected(),
         }
     }
 
     async fn largest(&self, path: &[u8], limit: u32) -> Result<Vec<SizedEntry>, String> {
-        match self.ask(MasterRequest::Largest { path: path.into(), limit }).await? {
+        match self.query(MasterRequest::Largest { path: path.into(), limit }).await? {
             MasterReply::Largest(entries) => Ok(entries),
             _ => unexpected(),
         }
@@ -249,12 +255,12 @@ impl Source {
 
     /// The file or directory at a path.
     pub async fn files(&self, path: Vec<u8>) -> FilesView {
-        let found = self.look(&path).await;
+        let found = self.fetch_path(&path).await;
         FilesView { path, found }
     }
 
-    async fn look(&self, path: &[u8]) -> Result<Files, String> {
-        let MasterReply::Attr(attr) = self.ask(MasterRequest::Stat { path: path.into() }).await? else {
+    async fn fetch_path(&self, path: &[u8]) -> Result<Files, String> {
+        let MasterReply::Attr(attr) = self.query(MasterRequest::Stat { path: path.into() }).await? else {
             return unexpected();
         };
         match attr.kind {
@@ -264,7 +270,7 @@ impl Source {
                 }
                 // The directory is in a snapshot, or the leader is of an earlier build.
                 let request = MasterRequest::List { path: path.into(), after: vec![], limit: ITEMS_MAX };
-                let MasterReply::Entries { entries, more } = self.ask(request).await? else {
+                let MasterReply::Entries { entries, more } = self.query(request).await? else {
                     return unexpected();
                 };
                 let entries = entries.into_iter().map(|entry| {
@@ -281,7 +287,7 @@ impl Source {
             }
             FileKind::File => {
                 let request = MasterRequest::Layout { file: attr.file, from: 0, limit: ITEMS_MAX };
-                let MasterReply::Layout { chunks, count } = self.ask(request).await? else {
+                let MasterReply::Layout { chunks, count } = self.query(request).await? else {
                     return unexpected();
                 };
                 let chunks = chunks.into_iter().map(|chunk| {

@@ -23,12 +23,12 @@ pub struct View {
     pub master: u64,
     pub cluster: String,
     /// The leading master's report, or the reason why there is none.
-    pub found: Result<Found, Unknown>,
+    pub found: Result<ClusterReport, NoReport>,
 }
 
 /// Why nothing is known of the cluster.
 #[derive(Clone, Debug)]
-pub struct Unknown {
+pub struct NoReport {
     /// The last error.
     pub why: String,
     /// The problem with its remedy, if the masters have no leader.
@@ -37,7 +37,7 @@ pub struct Unknown {
 
 /// An administrator's work on a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Work {
+pub enum AdminState {
     /// The server is in maintenance, so it may be down.
     Maintenance,
     /// The server's chunks are moved to other servers.
@@ -46,7 +46,7 @@ pub enum Work {
 
 /// The leading master's report on the cluster.
 #[derive(Clone, Debug, Default)]
-pub struct Found {
+pub struct ClusterReport {
     /// The leader's id, if known.
     pub leader: Option<u64>,
     /// All masters: id, address, and whether it votes.
@@ -58,7 +58,7 @@ pub struct Found {
     /// Host names of stores.
     pub hosts: BTreeMap<StoreId, String>,
     /// Servers that are draining or in maintenance.
-    pub works: BTreeMap<ServerId, Work>,
+    pub admin_states: BTreeMap<ServerId, AdminState>,
     /// The last two reports of the stores.
     pub latest: Vec<StoreHistory>,
     /// The load of the last day, each minute with its age.
@@ -66,7 +66,7 @@ pub struct Found {
     /// Used space by category: files, trash, snapshots and so on.
     pub accounts: Option<Accounts>,
     /// The parts that not every visitor may see.
-    pub named: Option<Named>,
+    pub restricted: Option<Restricted>,
     /// Under-replicated chunks: the first ones, and their number.
     pub repairs: (Vec<RepairItem>, u64),
     /// Erasure-coded data, and the chunks that wait for conversion.
@@ -75,7 +75,7 @@ pub struct Found {
 
 /// The parts of the main page that have names of files and clients.
 #[derive(Clone, Debug, Default)]
-pub struct Named {
+pub struct Restricted {
     /// The largest entries of the root directory.
     pub largest: Vec<SizedEntry>,
     /// The last events, the oldest first.
@@ -89,7 +89,7 @@ impl View {
     pub fn without_names(&self) -> View {
         let mut view = self.clone();
         if let Ok(found) = &mut view.found {
-            found.named = None;
+            found.restricted = None;
             let with_files = found.health.problems.iter_mut().filter(|problem| !problem.names_no_files());
             with_files.for_each(|problem| problem.items.clear());
         }
@@ -186,7 +186,7 @@ pub fn title_of(problem: &Problem) -> String {
     letters.next().map_or(String::new(), |first| first.to_uppercase().chain(letters).collect())
 }
 
-impl Found {
+impl ClusterReport {
     /// The state of a master in a word, and whether it needs attention.
     pub fn state_of_master(&self, id: u64, votes: bool) -> (&'static str, bool) {
         let down = self.health.problems.iter().filter(|problem| problem.code == "MASTER_DOWN");
@@ -225,11 +225,11 @@ impl Found {
 
     /// The state of a store in a word, and whether it needs attention.
     pub fn state_of(&self, store: &StoreInfo) -> (&'static str, bool) {
-        match (store.up, store.doubted, self.works.get(&store.server)) {
-            (false, _, Some(Work::Maintenance)) => ("maintenance", false),
+        match (store.up, store.doubted, self.admin_states.get(&store.server)) {
+            (false, _, Some(AdminState::Maintenance)) => ("maintenance", false),
             (false, ..) => ("down", true),
             (true, true, _) => ("suspected", true),
-            (true, false, Some(Work::Drain)) => ("draining", false),
+            (true, false, Some(AdminState::Drain)) => ("draining", false),
             (true, false, _) => ("up", false),
         }
     }
@@ -329,7 +329,7 @@ mod tests {
         let (stores, latest) = (vec![store(true)], vec![StoreHistory { store: StoreId(1), samples }]);
         let minutes =
             (0..10).map(|age| (age, Minute { written_bytes: 60_000_000, ..Minute::default() })).collect();
-        let mut found = Found { stores, latest, minutes, ..Found::default() };
+        let mut found = ClusterReport { stores, latest, minutes, ..ClusterReport::default() };
         assert_eq!(found.days_left(), Some(2.0));
         assert_eq!(found.repair_seconds(), None, "nothing is copied");
         found.stores[0].used = 1000;
@@ -345,7 +345,8 @@ mod tests {
     fn a_rack_that_limits_the_space_is_named() {
         let in_rack =
             |rack: &str, free| StoreInfo { rack: rack.into(), capacity: free, used: 0, ..store(true) };
-        let mut found = Found { stores: vec![in_rack("r1", 40), in_rack("r2", 40)], ..Found::default() };
+        let mut found =
+            ClusterReport { stores: vec![in_rack("r1", 40), in_rack("r2", 40)], ..ClusterReport::default() };
         assert_eq!(found.smallest_rack(), None);
         found.stores.push(in_rack("r3", 10));
         assert_eq!(found.smallest_rack(), Some(("r3", 10)));
@@ -353,7 +354,7 @@ mod tests {
 
     #[test]
     fn chunks_without_a_replica_are_copied_or_wait() {
-        let mut found = Found::default();
+        let mut found = ClusterReport::default();
         found.health.chunks = vec![(3, 3, 5), (3, 2, 1300), (2, 1, 8)];
         found.repairs.1 = 23;
         assert_eq!(found.waiting_chunks(), 1285);
@@ -361,11 +362,11 @@ mod tests {
 
     #[test]
     fn a_server_that_an_administrator_has_stopped_needs_no_attention() {
-        let mut found = Found::default();
+        let mut found = ClusterReport::default();
         assert_eq!([true, false].map(|up| found.state_of(&store(up))), [("up", false), ("down", true)]);
-        found.works.insert(ServerId(1), Work::Maintenance);
+        found.admin_states.insert(ServerId(1), AdminState::Maintenance);
         assert_eq!(found.state_of(&store(false)), ("maintenance", false));
-        found.works.insert(ServerId(1), Work::Drain);
+        found.admin_states.insert(ServerId(1), AdminState::Drain);
         assert_eq!([true, false].map(|up| found.state_of(&store(up))), [("draining", false), ("down", true)]);
     }
 }

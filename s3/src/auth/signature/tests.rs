@@ -39,7 +39,7 @@ pub fn sign(scope: &str, text: &str) -> String {
 
 fn verify(mut head: Head, now: u64) -> std::result::Result<Payload, Kind> {
     let verified = Target::of(&head, Some("s3.amazonaws.com"))
-        .and_then(|target| Claim::take(&mut head, now)?.verify(&head, &target, SECRET));
+        .and_then(|target| Signature::take(&mut head, now)?.verify(&head, &target, SECRET));
     verified.map_err(|error| error.kind)
 }
 
@@ -193,7 +193,7 @@ proptest! {
         value.replace_range(at..=at, &new);
         request.headers.insert(name, value.into_bytes().try_into().unwrap());
         // The ID only chooses the secret.
-        let has_other_id = Claim::take(&mut request.clone(), NOW).is_ok_and(|claim| claim.key_id() != ID);
+        let has_other_id = Signature::take(&mut request.clone(), NOW).is_ok_and(|claim| claim.key_id() != ID);
         prop_assert!(has_other_id || refusal(request, NOW).is_some());
     }
 }

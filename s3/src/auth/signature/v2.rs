@@ -1,7 +1,7 @@
 //! Signatures of version 2, in URLs. They cover little of a request, so all that they leave out is refused.
 
 use super::{SKEW_SECONDS_MAX, URL_SECONDS_MAX, expired, mismatch};
-use crate::http::error::{Error, Kind, Result, shown};
+use crate::http::error::{Error, Kind, Result, quoted};
 use crate::http::request::{Head, Target, number};
 use data_encoding::BASE64;
 use ring::hmac;
@@ -19,14 +19,14 @@ const SIGNED_PARAMS: [&str; 9] = [
     "versionId",
 ];
 
-pub struct Claim {
+pub struct Signature {
     pub key_id: String,
     expires: String,
     signature: Vec<u8>,
 }
 
-impl Claim {
-    pub fn of_url(head: &mut Head, now: u64) -> Result<Claim> {
+impl Signature {
+    pub fn of_url(head: &mut Head, now: u64) -> Result<Signature> {
         let mut take = |name: &str| {
             head.query.remove(name).ok_or_else(|| Kind::AccessDenied.because(format!("the URL lacks {name}")))
         };
@@ -43,14 +43,18 @@ impl Claim {
         let header = head.headers.keys().map(|name| name.as_str()).find(|name| name.starts_with("x-amz-"));
         let param = head.query.keys().map(String::as_str).find(|name| !SIGNED_PARAMS.contains(name));
         if let Some(name) = header.or(param) {
-            return Err(too_weak(&shown(name)));
+            return Err(needs_v4(&quoted(name)));
         }
         // Values are signed without their encoding, so `a=1%26b=2` has the signature of `a=1&b=2`.
         let mut inner = head.query.values().flat_map(|value| value.split('&').skip(1));
         if inner.any(|pair| pair.split_once('=').is_some_and(|(name, _)| SIGNED_PARAMS.contains(&name))) {
-            return Err(too_weak("a parameter within the value of another"));
+            return Err(needs_v4("a parameter within the value of another"));
         }
-        Ok(Claim { key_id, expires, signature: BASE64.decode(signature.as_bytes()).map_err(|_| mismatch())? })
+        Ok(Signature {
+            key_id,
+            expires,
+            signature: BASE64.decode(signature.as_bytes()).map_err(|_| mismatch())?,
+        })
     }
 
     pub fn verify(&self, head: &Head, target: &Target, secret: &[u8]) -> Result<()> {
@@ -71,7 +75,7 @@ impl Claim {
 }
 
 /// The error for a request that needs signature version 4.
-pub fn too_weak(what: &str) -> Error {
+pub fn needs_v4(what: &str) -> Error {
     let remedy = "sign with version 4 (`signature_version = s3v4`)";
     Kind::AccessDenied.because(format!("a signature of version 2 does not allow {what}; {remedy}"))
 }

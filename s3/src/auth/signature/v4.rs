@@ -1,8 +1,8 @@
 //! Signatures of version 4: of requests, and of the chunks and trailers of their bodies.
 
 use super::{Payload, SKEW_SECONDS_MAX, URL_SECONDS_MAX, expired, mismatch};
-use crate::http::error::{Kind, Result, shown};
-use crate::http::request::{Head, IN_PATH, IN_QUERY, number};
+use crate::http::error::{Kind, Result, quoted};
+use crate::http::request::{Head, PATH_ENCODE_SET, QUERY_ENCODE_SET, number};
 use crate::http::time;
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use percent_encoding::{percent_decode_str, percent_encode, utf8_percent_encode};
@@ -11,9 +11,9 @@ use ring::hmac;
 
 pub const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 const CONTENT_SHA256: &str = "x-amz-content-sha256";
-const SHA256_OF_NOTHING: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
+const EMPTY_SHA256: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 
-pub struct Claim {
+pub struct Signature {
     pub key_id: String,
     /// `DAY/REGION/s3/aws4_request`.
     scope: String,
@@ -24,8 +24,8 @@ pub struct Claim {
     payload: String,
 }
 
-impl Claim {
-    pub fn of_header(head: &Head, now: u64) -> Result<Claim> {
+impl Signature {
+    pub fn of_header(head: &Head, now: u64) -> Result<Signature> {
         let kind = Kind::AuthorizationHeaderMalformed;
         let Some((ALGORITHM, fields)) = head.header("authorization").and_then(|text| text.split_once(' '))
         else {
@@ -48,7 +48,7 @@ impl Claim {
         }
         let payload = match (head.header(CONTENT_SHA256), head.header("content-length")) {
             (Some(payload), _) => payload,
-            (None, None | Some("0")) => SHA256_OF_NOTHING,
+            (None, None | Some("0")) => EMPTY_SHA256,
             (None, Some(_)) => {
                 let message =
                     format!("a body needs the header {CONTENT_SHA256}: its SHA-256, or UNSIGNED-PAYLOAD");
@@ -57,10 +57,10 @@ impl Claim {
         };
         let (key_id, scope) = credential(field("Credential")?, &stamp, kind)?;
         let (signed_headers, signature) = (field("SignedHeaders")?.into(), field("Signature")?.into());
-        Ok(Claim { key_id, scope, stamp, signed_headers, signature, payload: payload.into() })
+        Ok(Signature { key_id, scope, stamp, signed_headers, signature, payload: payload.into() })
     }
 
-    pub fn of_url(head: &mut Head, now: u64) -> Result<Claim> {
+    pub fn of_url(head: &mut Head, now: u64) -> Result<Signature> {
         let kind = Kind::AuthorizationQueryParametersError;
         let lacks = |name: &str| kind.because(format!("the URL lacks {name}"));
         let signature = head.query.remove("X-Amz-Signature").ok_or_else(|| lacks("X-Amz-Signature"))?;
@@ -84,7 +84,7 @@ impl Claim {
         let in_header = signed_headers.split(';').find(|name| *name == CONTENT_SHA256);
         let payload = head.param("X-Amz-Content-Sha256").or_else(|| head.header(in_header?));
         let payload = payload.unwrap_or("UNSIGNED-PAYLOAD").to_owned();
-        Ok(Claim { key_id, scope, stamp, signed_headers, signature, payload })
+        Ok(Signature { key_id, scope, stamp, signed_headers, signature, payload })
     }
 
     pub fn verify(&self, head: &Head, secret: &[u8]) -> Result<Payload> {
@@ -97,7 +97,7 @@ impl Claim {
         };
         let path: Vec<u8> = percent_decode_str(&head.path).collect();
         // Some clients sign the path as they send it, though they encode other characters than S3 does.
-        if !fits(&percent_encode(&path, IN_PATH).to_string()) && !fits(&head.path) {
+        if !fits(&percent_encode(&path, PATH_ENCODE_SET).to_string()) && !fits(&head.path) {
             return Err(mismatch());
         }
         let signer = || Some(Box::new(ChunkSigner { key, context, previous: self.signature.clone() }));
@@ -110,7 +110,7 @@ impl Claim {
             }
             hex => {
                 let bytes = HEXLOWER_PERMISSIVE.decode(hex.as_bytes()).ok().and_then(|b| b.try_into().ok());
-                let unknown = || format!("{CONTENT_SHA256} is no SHA-256 or known form: {}", shown(hex));
+                let unknown = || format!("{CONTENT_SHA256} is no SHA-256 or known form: {}", quoted(hex));
                 Payload::Digest(bytes.ok_or_else(|| Kind::InvalidArgument.because(unknown()))?)
             }
         })
@@ -139,7 +139,7 @@ impl Claim {
     }
 
     fn canonical_request(&self, head: &Head, path: &str) -> Vec<u8> {
-        let encoded = |text: &str| utf8_percent_encode(text, IN_QUERY).to_string();
+        let encoded = |text: &str| utf8_percent_encode(text, QUERY_ENCODE_SET).to_string();
         let mut query: Vec<_> =
             head.query.iter().map(|(name, value)| (encoded(name), encoded(value))).collect();
         query.sort_unstable();
@@ -204,7 +204,7 @@ pub struct ChunkSigner {
 
 impl ChunkSigner {
     pub fn check_chunk(&mut self, data: Digest, signature: &str) -> Result<()> {
-        self.check("PAYLOAD", &format!("{SHA256_OF_NOTHING}\n{}", HEXLOWER.encode(data.as_ref())), signature)
+        self.check("PAYLOAD", &format!("{EMPTY_SHA256}\n{}", HEXLOWER.encode(data.as_ref())), signature)
     }
 
     /// `lines` each end with a line feed.

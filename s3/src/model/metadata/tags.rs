@@ -1,7 +1,7 @@
 //! The tags of an object. They are stored in one attribute, in the form of the header `x-amz-tagging`.
 
-use super::Note;
-use crate::http::error::{Error, Kind, Result, shown};
+use super::Xattr;
+use crate::http::error::{Error, Kind, Result, quoted};
 use crate::http::request::Head;
 use crate::http::xml::{self, Xml, malformed};
 use client::objects::{Attributes, is_outside_xml};
@@ -23,14 +23,14 @@ impl Tags {
 
     /// An attribute that a program on a mount has spoiled counts as no tags.
     pub fn of_object(attributes: &Attributes) -> Tags {
-        Tags::parse(Note::Tags.get(attributes).unwrap_or("")).unwrap_or_default()
+        Tags::parse(Xattr::Tags.get(attributes).unwrap_or("")).unwrap_or_default()
     }
 
     /// Reads `KEY=VALUE&KEY=VALUE`, which is encoded like the query of a URL.
     fn parse(text: &str) -> Result<Tags> {
         let decoded = |text: &str| match percent_decode_str(&text.replace('+', " ")).decode_utf8() {
             Ok(text) => Ok(text.into_owned()),
-            Err(_) => Err(invalid(format!("the tag {} is not UTF-8", shown(text)))),
+            Err(_) => Err(invalid(format!("the tag {} is not UTF-8", quoted(text)))),
         };
         let mut tags = Tags::default();
         for pair in text.split('&').filter(|pair| !pair.is_empty()) {
@@ -73,7 +73,7 @@ impl Tags {
         } else {
             return Ok(());
         };
-        Err(invalid(format!("the tag {} {why}", shown(&key))))
+        Err(invalid(format!("the tag {} {why}", quoted(&key))))
     }
 
     pub fn count(&self) -> usize {
@@ -81,7 +81,7 @@ impl Tags {
     }
 
     /// The value of the attribute, if there are tags. Uses minimal escaping to keep it small.
-    pub fn note(&self) -> Option<String> {
+    pub fn to_xattr(&self) -> Option<String> {
         let encoded =
             |text: &str| text.replace('%', "%25").replace('&', "%26").replace('=', "%3D").replace('+', "%2B");
         let pairs: Vec<_> = self.0.iter().map(|(key, value)| encoded(key) + "=" + &encoded(value)).collect();
@@ -141,7 +141,7 @@ mod tests {
             let tag = |n: usize| format!("{n:x}{}={}", "語".repeat(key - 1), "語".repeat(value));
             Tags::parse(&(0..count).map(tag).collect::<Vec<_>>().join("&"))
         };
-        assert!(many(10, 128, 256).unwrap().note().unwrap().len() < ATTRIBUTES_BYTES_MAX * 3 / 4);
+        assert!(many(10, 128, 256).unwrap().to_xattr().unwrap().len() < ATTRIBUTES_BYTES_MAX * 3 / 4);
         let others = ["=v", "a=1&a=2", "a=%0a", "a=%ff"].map(Tags::parse);
         for refused in [many(11, 1, 0), many(1, 129, 0), many(1, 1, 257)].into_iter().chain(others) {
             assert_eq!(refused.unwrap_err().kind, Kind::InvalidTag);
@@ -151,17 +151,17 @@ mod tests {
     proptest! {
         #[test]
         fn tags_come_back_from_their_attribute_and_from_their_document(tags in tags()) {
-            prop_assert_eq!(&Tags::parse(&tags.note().unwrap_or_default()).unwrap(), &tags);
+            prop_assert_eq!(&Tags::parse(&tags.to_xattr().unwrap_or_default()).unwrap(), &tags);
             prop_assert_eq!(Tags::of_xml(tags.xml().finish().as_bytes()).unwrap(), tags);
         }
 
         #[test]
         fn damaged_tags_are_refused_or_can_be_stored_and_shown(tags in tags(), edit in edit(IN_MARKUP)) {
-            let note = Tags::parse(&edit.of(&tags.note().unwrap_or_default()));
+            let note = Tags::parse(&edit.of(&tags.to_xattr().unwrap_or_default()));
             let document = Tags::of_xml(&edit.of_bytes(tags.xml().finish().as_bytes()));
             for found in [note, document].into_iter().flatten() {
                 prop_assert!(found.count() <= TAGS_MAX);
-                prop_assert_eq!(&Tags::parse(&found.note().unwrap_or_default()).unwrap(), &found);
+                prop_assert_eq!(&Tags::parse(&found.to_xattr().unwrap_or_default()).unwrap(), &found);
                 prop_assert_eq!(Tags::of_xml(found.xml().finish().as_bytes()).unwrap(), found);
             }
         }

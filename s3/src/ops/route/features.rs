@@ -1,6 +1,6 @@
 //! The features of S3 that the gateway lacks, and the parameters and headers that ask for them.
 
-use crate::http::error::{Kind, Result, not_implemented, shown};
+use crate::http::error::{Kind, Result, not_implemented, quoted};
 use crate::http::request::Head;
 use crate::ops::settings::OWNER_ID;
 
@@ -49,7 +49,7 @@ pub fn check_unknown_param(head: &Head, name: &str) -> Result<()> {
     match SUBRESOURCES.iter().find(|(names, _)| names.contains(&name)) {
         Some((_, feature)) => Err(not_implemented(feature)),
         None if head.is_read() && !MISPLACED.contains(&name) => Ok(()),
-        None => Err(not_implemented(&format!("{} with the parameter {}", head.method, shown(name)))),
+        None => Err(not_implemented(&format!("{} with the parameter {}", head.method, quoted(name)))),
     }
 }
 
@@ -83,13 +83,13 @@ const STORAGE_CLASSES: [&str; 8] = [
 
 /// Properties that an object has anyway, so that a request may ask for them.
 #[derive(Clone, Copy, Default)]
-pub struct Given {
+pub struct ObjectProperties {
     pub is_public: bool,
     pub is_encrypted: bool,
 }
 
 /// Refuses headers that request an unsupported feature.
-pub fn check_headers(head: &Head, given: Given) -> Result<()> {
+pub fn check_headers(head: &Head, given: ObjectProperties) -> Result<()> {
     for (name, value) in head.headers.iter().filter(|(_, value)| !value.is_empty()) {
         let is = |text: &str| value.as_bytes().eq_ignore_ascii_case(text.as_bytes());
         match name.as_str() {
@@ -122,7 +122,8 @@ mod tests {
 
     #[test]
     fn a_header_is_accepted_only_if_the_object_gets_what_it_asks_for() {
-        let (none, both) = (Given::default(), Given { is_public: true, is_encrypted: true });
+        let (none, both) =
+            (ObjectProperties::default(), ObjectProperties { is_public: true, is_encrypted: true });
         for (name, value, statuses) in [
             ("x-amz-acl", "private", [200, 200]),
             ("x-amz-acl", "public-read", [501, 200]),

@@ -2,7 +2,7 @@
 //! how large its file may be.
 
 use super::Fields;
-use crate::http::error::{Error, Kind, Result, shown};
+use crate::http::error::{Error, Kind, Result, quoted};
 use crate::http::request::number;
 use chrono::DateTime;
 use data_encoding::BASE64;
@@ -10,7 +10,7 @@ use serde_json::Value;
 use std::ops::RangeInclusive;
 
 /// The fields that cannot have a condition, because they are made from the policy.
-const OF_SIGNATURE: [&str; 4] = ["policy", "x-amz-signature", "awsaccesskeyid", "signature"];
+const SIGNATURE_FIELDS: [&str; 4] = ["policy", "x-amz-signature", "awsaccesskeyid", "signature"];
 
 /// A policy's condition on one field: an exact value or a prefix.
 struct Condition {
@@ -23,7 +23,7 @@ struct Condition {
 impl Condition {
     fn new(field: &str, text: &Value, is_prefix: bool) -> Result<Condition> {
         let text =
-            scalar(text).ok_or_else(|| invalid(format!("the value for {} is no text", shown(field))))?;
+            scalar(text).ok_or_else(|| invalid(format!("the value for {} is no text", quoted(field))))?;
         Ok(Condition { field: field.to_ascii_lowercase(), text, is_prefix })
     }
 
@@ -69,7 +69,7 @@ impl Policy {
 
     fn add(&mut self, condition: &Value) -> Result<()> {
         let unknown =
-            || invalid(format!("the condition {} has no known form", shown(&condition.to_string())));
+            || invalid(format!("the condition {} has no known form", quoted(&condition.to_string())));
         if let Some(pairs) = condition.as_object().filter(|pairs| !pairs.is_empty()) {
             for (field, text) in pairs {
                 self.conditions.push(Condition::new(field, text, false)?);
@@ -102,15 +102,15 @@ impl Policy {
         // The bucket is that of the URL, whatever a field says.
         let value = |field: &str| if field == "bucket" { bucket } else { fields.get(field).unwrap_or("") };
         if let Some(broken) = self.conditions.iter().find(|rule| !rule.allows(value(&rule.field))) {
-            let (field, text) = (shown(&broken.field), shown(&broken.text));
+            let (field, text) = (quoted(&broken.field), quoted(&broken.text));
             let verb = if broken.is_prefix { "begin with" } else { "be" };
             return denied(format!("the form breaks its policy: {field} must {verb} {text}"));
         }
         let sent = fields.0.keys().map(String::as_str);
-        let needed = sent.filter(|name| !OF_SIGNATURE.contains(name) && !name.starts_with("x-ignore-"));
+        let needed = sent.filter(|name| !SIGNATURE_FIELDS.contains(name) && !name.starts_with("x-ignore-"));
         match needed.chain(["bucket"]).find(|name| self.conditions.iter().all(|rule| rule.field != *name)) {
             Some(name) => {
-                denied(format!("the form breaks its policy, which has no condition for {}", shown(name)))
+                denied(format!("the form breaks its policy, which has no condition for {}", quoted(name)))
             }
             None => Ok(()),
         }

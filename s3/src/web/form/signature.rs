@@ -6,7 +6,7 @@ use crate::http::error::{Kind, Result};
 use data_encoding::BASE64;
 use ring::hmac;
 
-pub struct FormClaim<'a> {
+pub struct FormSignature<'a> {
     pub key_id: String,
     /// The credential scope; `None` in signature version 2.
     scope: Option<String>,
@@ -14,8 +14,8 @@ pub struct FormClaim<'a> {
     signature: &'a str,
 }
 
-impl<'a> FormClaim<'a> {
-    pub fn of(fields: &'a Fields) -> Result<FormClaim<'a>> {
+impl<'a> FormSignature<'a> {
+    pub fn of(fields: &'a Fields) -> Result<FormSignature<'a>> {
         if ["policy", "x-amz-signature", "signature"].iter().all(|name| fields.get(name).is_none()) {
             let message = "the form is not signed; its policy and signature must come before its file";
             return Err(Kind::AccessDenied.because(message));
@@ -28,13 +28,13 @@ impl<'a> FormClaim<'a> {
         let policy = field("policy")?;
         if let Some(key_id) = fields.get("awsaccesskeyid") {
             let signature = field("signature")?;
-            return Ok(FormClaim { key_id: key_id.into(), scope: None, policy, signature });
+            return Ok(FormSignature { key_id: key_id.into(), scope: None, policy, signature });
         }
         if field("x-amz-algorithm")? != ALGORITHM {
             return Err(kind.because(format!("x-amz-algorithm must be {ALGORITHM}")));
         }
         let (key_id, scope) = credential(field("x-amz-credential")?, field("x-amz-date")?, kind)?;
-        Ok(FormClaim { key_id, scope: Some(scope), policy, signature: field("x-amz-signature")? })
+        Ok(FormSignature { key_id, scope: Some(scope), policy, signature: field("x-amz-signature")? })
     }
 
     /// Compares the signature with the one that the secret makes.

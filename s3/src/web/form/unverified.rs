@@ -10,9 +10,9 @@ const FORMS_MAX: usize = 256;
 
 /// One sender for each form, the oldest first. The form ends when its sender is dropped.
 #[derive(Default)]
-pub struct Unverified(Mutex<VecDeque<oneshot::Sender<()>>>);
+pub struct UnverifiedForms(Mutex<VecDeque<oneshot::Sender<()>>>);
 
-impl Unverified {
+impl UnverifiedForms {
     /// Runs the work that reads and checks the fields of a form, unless too many later forms arrive meanwhile.
     pub async fn run<T>(&self, verify: impl Future<Output = Result<T>>) -> Result<T> {
         let displaced = self.take_place();
@@ -40,7 +40,7 @@ mod tests {
 
     #[test]
     fn slow_forms_make_way_for_a_new_one() {
-        let forms = Unverified::default();
+        let forms = UnverifiedForms::default();
         let mut slow: Vec<_> =
             (0..FORMS_MAX).map(|_| Box::pin(forms.run::<()>(std::future::pending()))).collect();
         let mut ended = || slow.iter_mut().position(|form| form.now_or_never().is_some());

@@ -1,7 +1,7 @@
 //! Signs random URLs as a client does, without the code that checks them.
 
 use super::tests::{ID, NOW, SECRET, sha256, sign};
-use super::{Claim, Payload};
+use super::{Payload, Signature};
 use crate::edit::{Edit, edit, text};
 use crate::http::request::{Head, Target};
 use crate::http::time;
@@ -143,7 +143,7 @@ impl Request {
         let headers = headers.collect::<Option<_>>()?;
         let mut head = Head::parse(self.method.parse().unwrap(), &url.parse().ok()?, headers).ok()?;
         let (target, mut query) = (Target::of(&head, None).ok()?, head.query.clone());
-        let claim = Claim::take(&mut head, now).ok().filter(|claim| claim.key_id() == ID)?;
+        let claim = Signature::take(&mut head, now).ok().filter(|claim| claim.key_id() == ID)?;
         let digest = match claim.verify(&head, &target, SECRET).ok()? {
             Payload::Digest(digest) => Some(digest),
             Payload::Unsigned => None,
