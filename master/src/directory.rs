@@ -121,7 +121,10 @@ pub(crate) fn read_if_exists<'a, T>(
     }
 }
 
-/// The UUID of a directory, if it has one.
+pub(crate) fn remove_if_exists(path: &Path) -> std::io::Result<()> {
+    std::fs::remove_file(path).or_else(|e| if e.kind() == ErrorKind::NotFound { Ok(()) } else { Err(e) })
+}
+
 fn read_uuid(dir: &Path) -> anyhow::Result<Option<u128>> {
     let path = dir.join("uuid");
     let Some(text) = read_if_exists(&path, std::fs::read_to_string)? else { return Ok(None) };
@@ -196,7 +199,6 @@ pub(crate) fn belongs_to_master(config: &Config) -> anyhow::Result<bool> {
     }
 }
 
-/// The master that a directory belongs to, if there is one.
 pub(crate) fn identity_in(dir: &Path) -> anyhow::Result<Option<String>> {
     read_if_exists(&dir.join("identity"), std::fs::read_to_string)
 }

@@ -35,7 +35,6 @@ use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
-/// Why this master does not answer.
 #[derive(Clone, Debug)]
 pub struct NotServing {
     /// `NotLeader` or `Unavailable`.
@@ -44,7 +43,6 @@ pub struct NotServing {
     pub leader: Option<String>,
 }
 
-/// Why leadership was not offered.
 #[derive(Debug)]
 pub enum NotOffered {
     /// The other master cannot take over, for this reason.
@@ -71,16 +69,13 @@ const PROPOSALS_MAX: usize = 4096;
 /// If a proposal or a ReadIndex round takes longer, there is no majority.
 const QUORUM_LIMIT: Duration = Duration::from_nanos(PROPOSAL_LIMIT.0);
 
-/// The leader's side of a master.
 pub struct Leader {
     pub raft: Raft,
-    /// The replicated state.
     pub state: SharedState,
     /// The chunks in need of repair, and their number, as of the last round of repair.
     pub repairs: Mutex<(Vec<RepairItem>, u64)>,
     /// The chunks that are not stored as their erasure policy says, once this leader has examined all.
     pub awaiting_conversion: Mutex<Option<Vec<common::wire::erasure::WaitingChunks>>>,
-    /// Observations for reports on the cluster's health.
     pub observations: Observations,
     /// When deleted files last occupied space that can become free.
     pub reclaimable_space_seen: Mutex<Option<Instant>>,

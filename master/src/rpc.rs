@@ -39,12 +39,10 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 use std::time::Instant;
 
-/// Answers all requests to a master.
 pub struct Rpc {
     master: Arc<Master>,
     /// Shortcut for `master.leader`, which almost every request needs.
     leader: Arc<Leader>,
-    /// Requests of clients that took long.
     slow: SlowRequests,
     /// Whether the masters accept new certificates.
     acceptance: CertificateAcceptance,
@@ -52,15 +50,12 @@ pub struct Rpc {
     rollout: Arc<Rollout>,
     /// The ids under which clients change metadata.
     client_ids: ClientIds,
-    /// Backups that are being sent to clients.
     backups: Backups,
-    /// The last command that was applied.
     last_entry: LastEntry,
     /// Delegations of directories that other clients need.
     delegations: Arc<DelegationRecaller>,
     /// Rate limit for the audit events about refused callers.
     refusals: events::RecentRefusals,
-    /// Planned stops of servers.
     announcer: stops::Announcer,
     /// The next number for `Attr::shift_if_overwritten`. Starts at a random value, so that different masters use different numbers.
     shifts: AtomicU32,
@@ -96,7 +91,6 @@ impl Rpc {
 /// Handles the connections of `common_net::serve_as`.
 pub struct RequestHandler(pub Arc<Rpc>);
 
-/// What is stored for each connection.
 pub struct Connection {
     inbound: Inbound,
     listed: ConnectionGuard,

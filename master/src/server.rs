@@ -38,7 +38,6 @@ use std::time::{Duration, Instant};
 /// use them.
 pub const LOG_RESERVED_BYTES: u64 = 2 * 1024 * 1024;
 
-/// A running master.
 pub struct Master {
     /// Proposals, linearizable reads and the leader's volatile state.
     pub leader: Arc<Leader>,
@@ -66,9 +65,7 @@ pub struct Master {
     pub cluster: ClusterId,
     /// The certificate of this master. Without one, the cluster is open.
     pub credentials: Credentials,
-    /// The callers that are connected.
     pub callers: Arc<Callers>,
-    /// The last connection of each member.
     pub last_uses: LastUses,
     pub log: LogStore,
     /// The load of the stores within the last hour.
@@ -82,7 +79,6 @@ pub struct Master {
 }
 
 impl Master {
-    /// The addresses of all masters.
     pub fn master_addrs(&self) -> Vec<String> {
         members(&self.leader.raft).into_values().map(|node| node.addr).collect()
     }

@@ -8,7 +8,7 @@
 
 use crate::certificates::{founding, rotation};
 use crate::config::{CREDENTIAL, FOUNDING};
-use crate::directory::credential;
+use crate::directory::{credential, remove_if_exists};
 use crate::raft::members;
 use crate::server::Master;
 use anyhow::{Context, anyhow, bail, ensure};
@@ -20,7 +20,6 @@ use futures::future::try_join_all;
 use master_core::{AccessCommand, Command, Founder, Reply};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -42,8 +41,8 @@ const REFUSE_AFTER: Duration = Duration::from_secs(60);
 const JOIN_FILE: &str = "joining.toml";
 
 /// In-memory state of a master while certificates are being enabled.
+#[derive(Default)]
 pub struct Rollout {
-    /// The directory of this master.
     dir: PathBuf,
     pending: Mutex<Option<PendingAuthority>>,
     /// Held while this master gets a certificate.
@@ -64,12 +63,7 @@ struct PendingAuthority {
 
 impl Rollout {
     pub fn new(dir: PathBuf) -> Rollout {
-        Rollout {
-            dir,
-            pending: Mutex::default(),
-            join_lock: Default::default(),
-            founding_lock: Default::default(),
-        }
+        Rollout { dir, ..Rollout::default() }
     }
 
     /// Reads the credential file `name` from this master's directory.
@@ -83,12 +77,8 @@ impl Rollout {
     }
 
     fn remove(&self, name: &str) -> anyhow::Result<()> {
-        match std::fs::remove_file(self.dir.join(name)) {
-            Err(error) if error.kind() != ErrorKind::NotFound => {
-                Err(error).with_context(|| format!("delete {}", self.dir.join(name).display()))
-            }
-            _ => Ok(()),
-        }
+        let path = self.dir.join(name);
+        remove_if_exists(&path).with_context(|| format!("delete {}", path.display()))
     }
 
     fn begin(&self, private: &common::Secret, founders: &[Founder]) -> anyhow::Result<()> {

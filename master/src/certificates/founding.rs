@@ -2,14 +2,13 @@
 //! before any master runs. The file `founding` in the masters' directories holds the log entry with which the
 //! first leader begins, and is deleted when the masters' state contains it.
 
-use crate::directory::read_if_exists;
+use crate::directory::{read_if_exists, remove_if_exists};
 use crate::server::Master;
 use anyhow::{Context, ensure};
 use common::wire::client_master::MasterReply;
 use common::{ClusterId, Feature, Principal};
 use common_net::{Authority, CredentialFile, write_for_owner_of_directory};
 use master_core::{AccessCommand, AuthorityKey, Command, Founder, Reply};
-use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +17,6 @@ pub use crate::config::FOUNDING;
 
 /// How often a master checks whether the cluster is founded.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Pause between attempts to delete the file.
 const DELETE_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// A cluster with certificates that is being created.
@@ -97,10 +95,7 @@ pub(crate) async fn run(master: Arc<Master>, entry: AccessCommand) {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     // The file contains the authority's private key, which is in the masters' log now.
-    while let Err(error) = std::fs::remove_file(master.dir.join(FOUNDING)) {
-        if error.kind() == ErrorKind::NotFound {
-            break;
-        }
+    while let Err(error) = remove_if_exists(&master.dir.join(FOUNDING)) {
         tracing::warn!(%error, "cannot delete the file `founding`: trying again");
         tokio::time::sleep(DELETE_RETRY_DELAY).await;
     }

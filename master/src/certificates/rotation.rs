@@ -159,7 +159,7 @@ async fn replace_key(master: &Master) -> anyhow::Result<()> {
     enable::call_peer(&conn, &MasterRequest::Access(AccessRequest::ReplaceKey { key }), REPLY_TIMEOUT).await
 }
 
-/// The key that this master has made for the rotation in progress, or for an earlier one.
+/// The new key that this master has generated for the current rotation, or for an earlier one.
 fn begun_key(dir: &Path) -> anyhow::Result<Option<(CredentialFile, PublicKey)>> {
     let path = dir.join(NEW_KEY);
     let Some(text) = read_if_exists(&path, std::fs::read_to_string)? else { return Ok(None) };

@@ -2,11 +2,10 @@
 //! it speaks nothing but TLS, whatever its state contains, unless the file `plain` says otherwise.
 
 use crate::config::{Config, FOUNDING};
-use crate::directory::read_if_exists;
+use crate::directory::{read_if_exists, remove_if_exists};
 use anyhow::{Context, bail, ensure};
 use common::{Feature, Principal, Rules};
 use common_net::{Credential, CredentialFile, Credentials, Plain, write_private};
-use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
@@ -22,7 +21,6 @@ const BORROWED_ID_FILE: &str = "shown-as";
 const ACCEPTED: &str = "accepted\n";
 const USED: &str = "used\n";
 
-/// Writes a master's credential file into its directory.
 pub fn save(dir: &Path, file: &CredentialFile) -> anyhow::Result<()> {
     save_as(dir, CREDENTIAL, file)
 }
@@ -39,15 +37,11 @@ fn write(path: &Path, text: &str) -> anyhow::Result<()> {
 /// Persists this master's policy for connections without TLS.
 pub(crate) fn save_plain(dir: &Path, plain: Plain) -> anyhow::Result<()> {
     let path = dir.join(PLAIN);
-    let written = match plain {
-        Plain::Accepted => write_private(&path, ACCEPTED.as_bytes()),
-        Plain::Used => write_private(&path, USED.as_bytes()),
-        Plain::Refused => match std::fs::remove_file(&path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            removed => removed,
-        },
-    };
-    written.with_context(|| format!("write {}", path.display()))
+    match plain {
+        Plain::Accepted => write(&path, ACCEPTED),
+        Plain::Used => write(&path, USED),
+        Plain::Refused => remove_if_exists(&path).with_context(|| format!("write {}", path.display())),
+    }
 }
 
 /// Records that this master borrows the certificate of the master `lost`.

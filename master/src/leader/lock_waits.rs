@@ -15,7 +15,6 @@ use tokio::sync::futures::Notified;
 /// With more signals than this, those that nobody waits for are removed.
 const SIGNALS_MAX: usize = 1024;
 
-/// Waiting clients and recalls, for all files.
 pub struct LockQueues {
     state: Mutex<State>,
     /// The origin of `now`.

@@ -21,7 +21,6 @@ const LOG_BYTES_MIN: u64 = 64 * 1024 * 1024;
 const STAGGER_DIVISOR: u64 = 8;
 /// Number of distinct snapshot thresholds. A master uses its id modulo this.
 const STAGGER_STEPS: u64 = 4;
-/// How often the log is checked.
 const TICK: Duration = Duration::from_millis(500);
 
 /// Writes snapshots of a master's state and purges its log, as long as Raft runs.

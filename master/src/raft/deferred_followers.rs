@@ -23,7 +23,6 @@ const SMOOTHING_DIVISOR: u32 = 8;
 /// A deferred follower takes the place of a quorum follower whose latency is this many times higher.
 const SWAP_FACTOR: u32 = 2;
 
-/// How fast a follower answers.
 #[derive(Clone, Copy, Debug, Default)]
 struct FollowerReplies {
     /// Whether there is a connection to the follower. Without one, no appends are in progress, and none will be

@@ -63,7 +63,6 @@ impl Image {
         }
     }
 
-    /// Decodes the description and the state.
     fn decode(&self) -> io::Result<Content> {
         let mut parts = self.parts()?;
         let meta = parts.next().transpose()?.ok_or_else(|| corrupt("it is empty"))?;
@@ -113,7 +112,6 @@ impl Read for PositionalReader {
     }
 }
 
-/// The parts of an image, in order. An error ends them.
 pub struct Parts {
     file: io::BufReader<PositionalReader>,
     file_len: u64,
@@ -171,7 +169,6 @@ pub struct Images {
     current: Mutex<Option<Snapshot>>,
     /// When the current image was written.
     written: Mutex<Option<SystemTime>>,
-    /// The number of the next image that is received.
     next: AtomicU64,
 }
 
@@ -207,7 +204,6 @@ impl Images {
         self.current.lock().clone()
     }
 
-    /// When the current image was written.
     pub fn written(&self) -> Option<SystemTime> {
         *self.written.lock()
     }
@@ -279,7 +275,6 @@ impl Images {
     }
 }
 
-/// An image that is being received.
 pub struct Incoming {
     out: DirectWriter,
     temporary: TemporaryFile,

@@ -63,7 +63,6 @@ struct WriteRequest {
     done: Completion,
 }
 
-/// The log. Clones share it.
 #[derive(Clone)]
 pub struct LogStore {
     /// The id of the master.
@@ -194,13 +193,8 @@ impl LogStore {
     ) -> io::Result<()> {
         let (sender, receiver) = tokio::sync::oneshot::channel();
         let records = vec![(tag, bytes)];
-        self.send(WriteRequest {
-            records,
-            entries: None,
-            truncated,
-            purge,
-            done: Completion::Channel(sender),
-        })?;
+        let done = Completion::Channel(sender);
+        self.send(WriteRequest { records, entries: None, truncated, purge, done })?;
         receiver.await.map_err(io::Error::other)?
     }
 
@@ -257,7 +251,6 @@ impl LogStore {
         })
     }
 
-    /// The number of entries in memory.
     pub fn in_memory(&self) -> usize {
         self.cache.lock().count()
     }
@@ -361,7 +354,6 @@ enum KeepInMemory {
     All,
 }
 
-/// Reads all segments.
 fn replay_all(found: &SegmentPaths, keep: KeepInMemory) -> anyhow::Result<Replayed> {
     let mut all = Replayed { cache: LogCache::default(), next_batch: 0, offset: SEGMENT_BYTES };
     for (i, (sequence, path)) in found.iter().enumerate() {

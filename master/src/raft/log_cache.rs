@@ -36,7 +36,6 @@ pub(super) struct LogCache {
     segments: VecDeque<SegmentInfo>,
 }
 
-/// Where to find an entry.
 pub(super) enum Location {
     /// The entry and all later ones are in memory, or the entry does not exist.
     Memory,
@@ -45,7 +44,6 @@ pub(super) enum Location {
 }
 
 impl LogCache {
-    /// Adds an entry, which has this many bytes.
     pub fn insert(&mut self, entry: RaftEntry, bytes: usize) {
         self.entries.insert(entry.log_id.index, (entry, bytes));
     }
@@ -74,7 +72,6 @@ impl LogCache {
         take(&self.entries, start, end, bytes_max)
     }
 
-    /// The number of entries in memory.
     pub fn count(&self) -> usize {
         self.entries.len()
     }
@@ -133,7 +130,6 @@ impl LogCache {
         }
     }
 
-    /// Where an entry is.
     pub fn locate(&self, index: u64) -> Location {
         if self.entries.first_key_value().is_none_or(|(first, _)| *first <= index) {
             return Location::Memory;

@@ -83,7 +83,6 @@ openraft::declare_raft_types!(
         Node = node::RaftNode,
 );
 
-/// The Raft node of a master.
 pub type Raft = openraft::Raft<TypeConfig, state_machine::StateMachine>;
 /// A position of the log.
 pub type LogId = openraft::alias::LogIdOf<TypeConfig>;
@@ -92,7 +91,6 @@ pub type Vote = openraft::alias::VoteOf<TypeConfig>;
 pub type RaftEntry = openraft::alias::EntryOf<TypeConfig>;
 /// The members and voters, as of some entry.
 pub type Membership = openraft::alias::StoredMembershipOf<TypeConfig>;
-/// The description of a Raft snapshot.
 pub type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
 pub type Snapshot = openraft::alias::SnapshotOf<TypeConfig, Arc<image::Image>>;
 

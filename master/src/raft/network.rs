@@ -134,7 +134,6 @@ impl Acknowledged {
 /// Pause after a failed attempt to connect.
 const REDIAL: Duration = Duration::from_millis(50);
 
-/// Creates connections to other masters.
 pub struct Network {
     /// Dials the other masters.
     pub peers: Arc<Peers>,

@@ -39,7 +39,6 @@ pub(super) fn entries(dir: &Path, sequence: u64) -> io::Result<BTreeMap<u64, (Ra
     Ok(cache.into_entries())
 }
 
-/// The message about a damaged segment.
 pub(super) fn damaged(path: &Path, why: &str) -> String {
     format!("segment {} of the Raft log is damaged: {why}; {REPLACE_ADVICE}", path.display())
 }

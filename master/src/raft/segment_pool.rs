@@ -14,7 +14,6 @@ use std::sync::{Arc, mpsc};
 /// Maximum number of old segments that are kept for reuse.
 const KEPT_MAX: usize = 4;
 
-/// The prepared segments of one log.
 pub(super) struct SegmentPool {
     dir: PathBuf,
     disk_space: Arc<DiskSpace>,
@@ -45,7 +44,6 @@ impl SegmentPool {
         Ok(pool)
     }
 
-    /// The number of prepared segments.
     pub fn len(&self) -> usize {
         self.ready.lock().len()
     }

@@ -38,7 +38,6 @@ impl Position {
     }
 }
 
-/// openraft's state machine.
 pub struct StateMachine {
     state: SharedState,
     position: Position,
@@ -68,12 +67,10 @@ impl StateMachine {
         self.images.clone()
     }
 
-    /// The last command that was applied.
     pub fn last_entry(&self) -> LastEntry {
         self.last.clone()
     }
 
-    /// The state, for queries.
     pub fn shared(&self) -> SharedState {
         self.state.clone()
     }

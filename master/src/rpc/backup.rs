@@ -25,7 +25,6 @@ const BACKUPS_MAX: usize = 4;
 /// A backup is dropped if its client has not asked for anything for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A backup that is being sent to a client.
 struct Transfer {
     pieces: mpsc::Receiver<Vec<u8>>,
     /// The last piece sent, kept for a retry after a lost reply.
@@ -48,7 +47,6 @@ impl Transfer {
 /// Backups by the number that the client has chosen, and when each was last asked for.
 type Transfers = BTreeMap<u64, (Instant, Arc<tokio::sync::Mutex<Transfer>>)>;
 
-/// The backups that this master sends.
 #[derive(Clone, Default)]
 pub struct Backups(Arc<Mutex<Transfers>>);
 
@@ -116,7 +114,6 @@ fn begin(description: Description, state: Metadata) -> std::io::Result<Arc<tokio
 }
 
 impl Rpc {
-    /// A piece of a backup, which contains the state as of the request for its first piece.
     pub(super) async fn backup(&self, id: u64, from: u64) -> Served {
         if from == 0 {
             self.leader.ensure_linearizable().await?;

@@ -83,7 +83,6 @@ pub(super) struct Invalidated {
 }
 
 impl Rpc {
-    /// Answers a message about the cache of a mount.
     pub(super) async fn cache(&self, by: Option<&Limits>, request: CacheRequest) -> Served {
         let arrived = self.leader.now();
         self.leader.ensure_linearizable().await?;

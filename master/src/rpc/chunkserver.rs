@@ -3,6 +3,7 @@
 use super::Rpc;
 use super::caches::Invalidated;
 use super::capabilities::access_list_for;
+use super::client::UNSUPPORTED;
 use super::denied::Denied;
 use crate::leader::NotServing;
 use common::limits::NAME_BYTES_MAX;
@@ -317,9 +318,7 @@ impl Rpc {
             return Err(refused(Refusal::new(Code::BadArgument, "a store's details are too long")));
         }
         let news = self.read(|state| {
-            if !state.has(Feature::StoreDetails) {
-                return Err(Refusal::new(Code::UnknownVersion, "not all masters know it yet"));
-            }
+            require(state.has(Feature::StoreDetails), Code::UnknownVersion, UNSUPPORTED)?;
             let found = state.stores().by_uuid(uuid).filter(|(_, s)| s.register.incarnation == incarnation);
             let (id, _) = found.ok_or(Code::NoSuchStore)?;
             Ok((state.stores().details(id) != Some(&details)).then_some(id))
@@ -334,18 +333,13 @@ impl Rpc {
             require(label.len() <= NAME_BYTES_MAX, Code::BadArgument, "a label has at most 255 bytes")?;
             require(state.store(store).is_some(), Code::NoSuchStore, store)?;
             let has_changed = state.stores().label(store) != label;
-            require(
-                !has_changed || state.has(Feature::Tiers),
-                Code::UnknownVersion,
-                "not all masters know it yet",
-            )?;
+            require(!has_changed || state.has(Feature::Tiers), Code::UnknownVersion, UNSUPPORTED)?;
             Ok(has_changed)
         });
-        Ok(if has_changed.await? {
-            self.propose(Command::StoreLabel { store, label }, None).await
-        } else {
-            StoreReply::Done
-        })
+        if !has_changed.await? {
+            return Ok(StoreReply::Done);
+        }
+        Ok(self.propose(Command::StoreLabel { store, label }, None).await)
     }
 
     /// Ends the lease of a store whose parent process saw it exit, provided that its registration `matches`.

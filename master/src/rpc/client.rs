@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 const RECHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Why a request is refused that needs a later state machine version.
-const UNSUPPORTED: &str = "not all masters know it yet";
+pub(super) const UNSUPPORTED: &str = "not all masters know it yet";
 /// A proposed change is carried out within this time, or never.
 const PROPOSAL_SETTLED_AFTER: Duration = Duration::from_secs(4);
 /// Space that stores have freed is counted after this time at the latest.

@@ -49,7 +49,6 @@ impl Rpc {
         Ok(MasterReply::Maintained(all.into_iter().filter_map(item).collect()))
     }
 
-    /// Answers `MasterRequest::Stop`.
     pub(super) async fn stop(&self, caller: &PeerConn, named: Option<Principal>, wish: StopWish) -> Served {
         let who = match (named, caller.peer.identity, wish) {
             (Some(who), ..) => who,

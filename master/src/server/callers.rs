@@ -60,7 +60,6 @@ struct ConnectionUsage {
 }
 
 impl PeerConn {
-    /// Counts a request.
     pub fn on_request(&self, received: Instant) {
         let mut usage = self.usage.lock();
         usage.last = received;
@@ -104,7 +103,6 @@ impl PeerConn {
     }
 }
 
-/// All connections.
 pub struct Callers {
     origin: Instant,
     table: Mutex<ConnectionTable>,

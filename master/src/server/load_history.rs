@@ -16,7 +16,6 @@ const DOWNSAMPLING_FACTOR: u64 = 6;
 /// Maximum age of a sample.
 const RETENTION: Duration = Duration::from_millis(FIGURES_KEPT_MS);
 
-/// A report of a store.
 struct Sample {
     /// The sample's sequence number.
     number: u64,
@@ -31,7 +30,6 @@ struct Sample {
 pub struct LoadHistories(Mutex<BTreeMap<StoreId, VecDeque<Sample>>>);
 
 impl LoadHistories {
-    /// Adds what a store has reported now.
     pub fn add(&self, store: StoreId, figures: StoreFigures, scrub_per_mille: Option<u16>, now: Instant) {
         let mut stores = self.0.lock();
         let samples = stores.entry(store).or_default();

@@ -11,7 +11,6 @@ use openraft::async_runtime::watch::WatchReceiver;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How often the disk is checked.
 const TICK: Duration = Duration::from_millis(50);
 /// The next leader must answer within `HANDOVER_MS` divided by this. If all disks are slow, another leader does
 /// no better.

@@ -9,7 +9,6 @@ use common_net::{CredentialFile, Masters, Wait};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Pause between two requests.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long the masters have for one answer.
 const LIMIT: Duration = Duration::from_secs(10);

@@ -59,7 +59,6 @@ impl Kind {
     }
 }
 
-/// Why a request fails.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}: {message}", kind.name())]
 pub struct Error {

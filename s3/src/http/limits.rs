@@ -28,7 +28,6 @@ const COUNTED_BYTES_MIN: u64 = 128 << 10;
 /// How long an upload waits for memory. Clients wait for 30 s or longer.
 const WAIT_MAX: Duration = Duration::from_secs(20);
 
-/// The sender of a request.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Caller {
     /// The caller has the secret of this S3 key.

@@ -18,7 +18,6 @@ const ELEMENTS_MAX: usize = 200;
 const DEPTH_MAX: usize = 6;
 const NAME_BYTES_MAX: usize = 64;
 
-/// A document that is being written.
 pub struct Xml {
     root: &'static str,
     text: String,

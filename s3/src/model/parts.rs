@@ -35,7 +35,6 @@ pub fn name(number: u16, length: u64, digests: &Digests) -> String {
     name
 }
 
-/// A part that is stored.
 #[derive(Clone, Debug)]
 pub struct Part {
     pub number: u16,

@@ -83,12 +83,10 @@ const OBJECT_SETTINGS: &[Setting] = &[
     missing("retention", Kind::NoSuchObjectLockConfiguration),
 ];
 
-/// The setting of a bucket that a request names.
 pub fn of_bucket(head: &Head) -> Option<&'static Setting> {
     BUCKET_SETTINGS.iter().find(|setting| head.param(setting.name).is_some())
 }
 
-/// The setting of an object that a request names.
 pub fn of_object(head: &Head) -> Option<&'static Setting> {
     OBJECT_SETTINGS.iter().find(|setting| head.param(setting.name).is_some())
 }

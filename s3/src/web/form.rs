@@ -165,7 +165,6 @@ impl<'a> Form<'a> {
         Err(Kind::InvalidArgument.because("the form has no field `file`"))
     }
 
-    /// The next data of the file.
     pub async fn next(&mut self) -> Result<Option<Bytes>> {
         self.feeder.drive(self.file.chunk()).await
     }

@@ -18,7 +18,6 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(4);
 const WAIT_FOR_ALL: Duration = Duration::from_secs(2);
 /// How long another master has to accept a connection.
 const DIAL_LIMIT: Duration = Duration::from_secs(2);
-/// Pause between two attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// The trusted authorities at the time when the masters' credentials were last found to be up to date.

@@ -77,7 +77,6 @@ fn charts(minutes: &[Option<Minute>], in_a_point: usize, ticks: [&str; 3]) -> Ma
     html! { div.plots { (chart("MB/s", &data)) (chart("Operations/s", &operations)) (chart("Latency, ms", &latency)) } }
 }
 
-/// The part of the main page about events.
 pub fn latest_events(events: &[Event]) -> Markup {
     html! {
         section {
@@ -104,7 +103,6 @@ pub fn events_page(events: &Result<Vec<Event>, String>) -> String {
     document("Events – Cairn", Tab::Events, &content)
 }
 
-/// The part of the main page about clients.
 pub fn busiest_clients(clients: &[ClientLoad]) -> Markup {
     html! {
         section {

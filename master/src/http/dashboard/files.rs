@@ -8,7 +8,6 @@ use common::wire::space::SizedEntry;
 use maud::{Markup, html};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 
-/// A page about a path.
 pub fn files_page(view: &FilesView) -> String {
     let content = html! {
         section {
@@ -99,7 +98,6 @@ fn file(length: u64, chunks: &[ChunkRow], count: u32) -> Markup {
     }
 }
 
-/// The path of a name in a directory.
 fn child_path(dir: &[u8], name: &[u8]) -> Vec<u8> {
     let dir = dir.strip_suffix(b"/").unwrap_or(dir);
     [dir, b"/", name].concat()

@@ -73,7 +73,6 @@ pub fn refusal() -> String {
     document("Cairn", Tab::None, &html! { section { p { (with_commands(NAMES_HIDDEN_NOTICE)) } } })
 }
 
-/// A whole page.
 pub fn document(title: &str, tab: Tab, content: &Markup) -> String {
     let current = |other: Tab| (tab == other).then_some("page");
     let page = html! {

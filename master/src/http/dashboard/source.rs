@@ -99,7 +99,6 @@ impl Source {
         }
     }
 
-    /// The content of the main page.
     pub async fn view(&self, addrs: &[String]) -> Arc<View> {
         // Concurrent requests wait here and reuse the first one's result.
         let mut last = self.last.lock().await;
@@ -253,7 +252,6 @@ impl Source {
         }
     }
 
-    /// The file or directory at a path.
     pub async fn files(&self, path: Vec<u8>) -> FilesView {
         let found = self.fetch_path(&path).await;
         FilesView { path, found }

@@ -16,7 +16,6 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Minutes of load history needed to estimate how long the free space lasts.
 const RATE_MINUTES: usize = 10;
 
-/// The main page.
 #[derive(Clone, Debug)]
 pub struct View {
     /// The master that has made the page.
@@ -29,7 +28,6 @@ pub struct View {
 /// Why nothing is known of the cluster.
 #[derive(Clone, Debug)]
 pub struct NoReport {
-    /// The last error.
     pub why: String,
     /// The problem with its remedy, if the masters have no leader.
     pub problem: Option<Problem>,
@@ -55,7 +53,6 @@ pub struct ClusterReport {
     pub health: HealthReport,
     /// The stores that are not declared lost.
     pub stores: Vec<StoreInfo>,
-    /// Host names of stores.
     pub hosts: BTreeMap<StoreId, String>,
     /// Servers that are draining or in maintenance.
     pub admin_states: BTreeMap<ServerId, AdminState>,
@@ -97,7 +94,6 @@ impl View {
     }
 }
 
-/// A chunk of a file.
 #[derive(Clone, Debug)]
 pub struct ChunkRow {
     pub handle: ChunkHandle,
@@ -135,7 +131,6 @@ pub enum Files {
     },
 }
 
-/// How safe the data is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Safety {
     /// Every chunk has its replicas.
