@@ -33,7 +33,7 @@ use writer::Writer;
 
 /// Time limit for asking the masters whether a store has another address.
 const TABLE_LIMIT: Duration = Duration::from_millis(100);
-/// Pause before the client asks again for space or for a server.
+/// Pause between retries while no server is available or has free space.
 pub(crate) const SPACE_PAUSE: Duration = Duration::from_millis(100);
 
 /// A failed attempt: the reason, and what to do next.
@@ -81,14 +81,14 @@ pub struct RepeatedRequests {
     pub hedged_reads: u64,
 }
 
-/// The connections to stores, and what a client has learned of them.
+/// Sends requests to stores. Holds the connections and the latency estimates.
 pub(crate) struct ChunkIo {
     config: Arc<Config>,
     masters: Arc<Masters>,
     conns: Conns,
     writer: Writer,
     hedge: Mutex<Hedge>,
-    /// See `RepeatedRequests`.
+    /// The counters that `RepeatedRequests` reports.
     retries: AtomicU64,
     hedged_reads: AtomicU64,
     /// Timeout for sending data along a chain of stores.
@@ -139,7 +139,6 @@ impl ChunkIo {
         Ok(stores)
     }
 
-    /// The configuration of a chunk.
     pub async fn chunk_config(&self, handle: ChunkHandle) -> Result<ChunkConfig> {
         unpack!(self.masters.ask(MasterRequest::Config { handle, snapshot: 0 }).await?, Config, "config")
     }
@@ -160,7 +159,8 @@ impl ChunkIo {
         stores
     }
 
-    /// A distant client waits until its deadline as long as data moves.
+    /// The timeouts for a transfer: `near` on a local network. A distant client waits up to its deadline, as
+    /// long as data moves.
     fn patience_on(&self, conn: &Conn, near: Patience) -> Patience {
         match is_far(conn.round_trip()) {
             true => Patience { most: near.most.max(self.config.deadline), ..near },
@@ -246,7 +246,7 @@ impl ChunkIo {
         self.masters.ask(MasterRequest::SpaceExpected).await.is_ok()
     }
 
-    /// Whether space may become free soon. If so, it returns after a short pause.
+    /// Pauses briefly and returns `true` if the masters expect space to become free.
     pub async fn pause_for_space(&self, deadline: Instant) -> bool {
         // Masters that do not support the request do not free space either.
         let comes = Instant::now() + SPACE_PAUSE < deadline && self.frees_space().await;

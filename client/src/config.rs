@@ -14,7 +14,7 @@ pub struct Config {
     pub masters: Vec<String>,
     /// The expected cluster. If it is set, masters of another one are refused.
     pub cluster: Option<ClusterId>,
-    /// Rack of this client. It prefers replicas there.
+    /// Rack of this client. Replicas in this rack are preferred.
     pub rack: String,
     /// Owner of new files and directories.
     pub owner: Owner,
@@ -27,8 +27,7 @@ pub struct Config {
     pub credentials: Credentials,
     /// The file that contains this certificate. The client keeps it up to date.
     pub credential_file: Option<PathBuf>,
-    /// The directory of the cluster where commands and mounts begin that name none: `/`, or the one to which the
-    /// client is limited.
+    /// The default directory for commands and mounts: `/`, or the directory to which the client is limited.
     pub directory: Vec<u8>,
 }
 

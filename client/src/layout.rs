@@ -54,7 +54,7 @@ impl Layouts {
         }
     }
 
-    /// The same with the length of an open last chunk as the masters know it.
+    /// All chunks of a file. An open last chunk has the length last reported to the masters.
     pub async fn reported(&self, file: FileId) -> Result<Layout> {
         let mut chunks: Vec<ChunkInfo> = vec![];
         loop {
@@ -77,7 +77,7 @@ impl Layouts {
         }
     }
 
-    /// The same layout with the length of an open last chunk as its primary knows it.
+    /// Updates the length of an open last chunk from its primary.
     pub async fn with_exact_length(&self, mut layout: Layout) -> Result<Layout> {
         let last = layout.chunks().last().filter(|c| c.config.sealed.is_none());
         if let Some(mut config) = last.map(|last| last.config.clone()) {

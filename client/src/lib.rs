@@ -85,7 +85,7 @@ pub struct Client {
     inner: Arc<Inner>,
 }
 
-/// The owners of a client's state. Each knows only those that its constructor gets.
+/// The components of a client. Each depends only on the components passed to its constructor.
 struct Inner {
     config: Arc<Config>,
     masters: Arc<Masters>,
@@ -176,7 +176,7 @@ impl Client {
         &self.inner.config.rack
     }
 
-    /// The directory of the cluster where commands and mounts begin that name none.
+    /// The default directory for commands and mounts: `/`, or the directory to which the client is limited.
     pub fn directory(&self) -> &[u8] {
         &self.inner.config.directory
     }
@@ -196,15 +196,15 @@ impl Client {
         self.inner.masters.certificate().file()
     }
 
-    /// Ends this client at the masters, after it has deleted the data of failed uploads. It sends no further
-    /// requests.
+    /// Shuts the client down: deletes the data of failed uploads, sends pending reports, and ends the session
+    /// at the masters. Send no further requests through its clones.
     pub async fn close(self) {
         self.inner.uploads.wait_for_deletions().await;
         self.inner.reports.send_with_patience().await;
         self.within(Duration::from_millis(500), self.inner.masters.end()).await;
     }
 
-    /// The numbers of requests to servers: the kind of server, that of the request, and how many were sent.
+    /// How many requests were sent, by kind of server and kind of request.
     pub fn request_counts(&self) -> impl Iterator<Item = ((&'static str, &'static str), u64)> {
         self.inner.masters.counts().all()
     }

@@ -37,11 +37,11 @@ use tokio::time::timeout_at;
 /// Time limit for asking one master for its state.
 pub(crate) const STATUS_LIMIT: Duration = Duration::from_millis(500);
 
-/// Why a change is not sent again, and what to do.
+/// The error text for a mutation that is too old to be retried safely.
 const FORGOTTEN: &str =
     "the masters may not recognise it any more; look whether it was done, and repeat it if not";
 
-/// If a request takes longer, the log says so. An election takes less.
+/// A request that takes longer than this logs a warning. A leader election takes less.
 const SLOW: Duration = Duration::from_secs(5);
 
 /// The content of a `MasterReply` of this variant. Any other variant is `Error::Unexpected` for the action.
@@ -73,7 +73,7 @@ pub(crate) struct Masters {
     waits: Waits,
     counts: RequestCounts,
     reported: activity::Reported,
-    /// Whether the log says that requests wait.
+    /// Whether the warning about slow requests was logged, and no reply has arrived since.
     is_slow: AtomicBool,
     /// Whether a change was sent more than once.
     has_repeated: AtomicBool,
@@ -93,8 +93,8 @@ fn wait_for(request: &MasterRequest) -> Wait {
     }
 }
 
-/// Whether the masters change something. They recognise a repeated `Mutate`, and no other request. A client
-/// repeats all of them for the same time.
+/// Whether a request changes the masters' state. The masters deduplicate only `Mutate`, but the client
+/// applies the same retry limit to all such requests.
 fn is_change(request: &MasterRequest) -> bool {
     matches!(request, MasterRequest::Mutate { .. } | MasterRequest::Condemn { .. })
         || matches!(wait_for(request), Wait::Change | Wait::Agreement)
@@ -126,7 +126,7 @@ impl Masters {
         }
     }
 
-    /// For requests to single masters, and for the round trips to all servers.
+    /// The underlying connections, for requests to individual masters and for round-trip estimates.
     pub fn group(&self) -> &common_net::Masters {
         &self.group
     }
@@ -139,7 +139,7 @@ impl Masters {
         &self.certificate
     }
 
-    /// The requests of this client, also those to stores.
+    /// The request counters of this client, including requests to stores.
     pub fn counts(&self) -> &RequestCounts {
         &self.counts
     }
@@ -148,7 +148,7 @@ impl Masters {
         &self.waits
     }
 
-    /// What the masters have sent for the stores.
+    /// The capabilities that the masters have issued for access to stores.
     pub fn capabilities(&self) -> &Capabilities {
         &self.capabilities
     }
@@ -178,8 +178,8 @@ impl Masters {
         common_net::within(|| self.group.round_trip().for_transfer(floor), work).await
     }
 
-    /// Wraps a request for which a caller waits: the user is told if it takes long. The first one also starts the
-    /// background tasks, since a client can be created outside a runtime.
+    /// Wraps a request for which a caller waits, and reports a long wait to the user's callback. The first
+    /// call also starts the background tasks, since a client can be created outside a runtime.
     pub fn in_foreground<T>(self: &Arc<Self>, answer: impl Future<Output = T>) -> impl Future<Output = T> {
         self.certificate.start_refresh(self);
         let addrs = std::fmt::from_fn(|f| write!(f, "the masters {}", self.config.masters.join(", ")));
@@ -191,7 +191,7 @@ impl Masters {
         self.in_foreground(self.ask_until(&request, self.deadline())).await
     }
 
-    /// The same for a change.
+    /// Sends a mutation in the foreground, with the usual deadline.
     pub async fn mutate(self: &Arc<Self>, mutation: Mutation) -> Result<MasterReply> {
         self.in_foreground(self.mutate_until(mutation, self.deadline())).await
     }
@@ -219,13 +219,12 @@ impl Masters {
         unpack!(self.ask(MasterRequest::Status).await?, Status, "status")
     }
 
-    /// The attributes of a path.
     pub async fn attr(self: &Arc<Self>, path: &[u8]) -> Result<Attr> {
         unpack!(self.ask(MasterRequest::Stat { path: path.into() }).await?, Attr, "stat")
     }
 
-    /// A request with what the masters need to know about this client: the id under which it has delegations, for requests
-    /// about names, and its lease for a cache.
+    /// Wraps a request with the client's cache lease and, if it is about names, with the client's id as a
+    /// holder of delegations. `None` if neither applies.
     fn introduced(&self, request: &MasterRequest, by: Option<CacheLeaseRef>) -> Option<Box<MasterRequest>> {
         let holder = (*self.holder.lock().expect("never poisoned")).filter(|_| request.is_about_names());
         let request = || wire::encode(request);
@@ -242,8 +241,8 @@ impl Masters {
         }))
     }
 
-    /// Sends a request to the leader. `sent` is the form in which it is sent. If that takes long, the log says
-    /// once that requests wait, and once that they are answered again.
+    /// Sends `request` to the leader, in its wrapped form `sent`. Logs one warning when requests become slow,
+    /// and one when replies resume.
     async fn ask_leader(
         &self,
         (request, sent): (&MasterRequest, &MasterRequest),
@@ -260,7 +259,7 @@ impl Masters {
             attempts.begin(now)
         };
         let mut answer = std::pin::pin!(self.group.ask_while(&may_send, sent, wait, deadline));
-        // A request without an answer is woken for its next attempts, so it needs no timer for this.
+        // The warning needs no timer: an unanswered request is polled again at each retry.
         let mut slow_at = matches!(wait, Wait::Short | Wait::LongPoll).then(|| Instant::now() + SLOW);
         let mut is_sent = false;
         let answer = std::future::poll_fn(|cx| {
@@ -293,7 +292,7 @@ impl Masters {
         self.ask_again(request, None, deadline, &Mutex::new(attempts)).await.map(|(reply, _)| reply)
     }
 
-    /// The same in the foreground, for a mount with a lease for its cache. Also returns what it may cache.
+    /// Like `ask`, under a mount's cache lease. Also returns which parts of the reply may be cached.
     pub async fn ask_for_cache(
         self: &Arc<Self>,
         request: MasterRequest,
@@ -304,7 +303,7 @@ impl Masters {
         self.in_foreground(self.ask_again(&request, by, self.deadline(), &attempts)).await
     }
 
-    /// The same for a request that may have been sent before.
+    /// Sends a request, retries it as far as `attempts` and the deadline allow, and unwraps the reply.
     fn ask_again<'a>(
         &'a self,
         request: &'a MasterRequest,
@@ -318,7 +317,8 @@ impl Masters {
             let wait = wait_for(request);
             let had_certificate = self.certificate.exists();
             let mut answer = self.ask_leader(both, wait, deadline, attempts).await;
-            // The cluster may have been closed since this client started. A refused caller has changed nothing.
+            // The cluster may have begun to require certificates since this client started. The refused
+            // request had no effect, so retry it if a certificate can be found.
             if matches!(&answer, Err(Unanswered::Refused(refusal)) if refusal.code == Code::UnknownVersion)
                 && !had_certificate
                 && matches!(
@@ -408,22 +408,23 @@ impl Masters {
             let mutation = mutation.clone();
             let change = MasterRequest::Mutate { request, lowest, mutation };
             match self.ask_again(&change, by, deadline, &attempts).await {
-                // The masters have forgotten this client, for example a mount that was not used overnight. If
-                // they had carried out an earlier attempt, they would know it for as long as `attempts`
-                // allows another one.
+                // The masters have expired this client, for example a mount that was idle overnight. A retry
+                // under a new id is safe: had they applied an earlier attempt, they would remember the client
+                // for as long as `attempts` allows retries.
                 Err(Error::Refused(r)) if r.code == Code::Forgotten => self.requests.forgotten(request),
                 done => return done,
             }
         }
     }
 
-    /// Whether a late copy of a change can still arrive at the masters.
+    /// Whether a delayed duplicate of a mutation can still reach the masters.
     pub fn have_late_copies(&self) -> bool {
         self.has_repeated.load(Ordering::Acquire)
     }
 
-    /// Ends this client. After that, the masters would carry out a late copy of one of its first requests, so
-    /// they forget a client that has sent any more than once only after an hour.
+    /// Ends this client's session. If any mutation was retried, the session is left to expire after an hour
+    /// instead: without it, the masters would apply a delayed duplicate of one of the client's first
+    /// requests.
     pub async fn end(self: &Arc<Self>) {
         self.report_last().await;
         if !self.have_late_copies() {

@@ -42,11 +42,11 @@ pub struct Bucket {
 /// The data of an object.
 #[derive(Clone, Copy)]
 pub enum Content<'a> {
-    /// What an `ObjectWriter` has stored. After a refusal it can be used again.
+    /// Data that an `ObjectWriter` has stored. After a refused put, the data can be used again.
     Staged(&'a Staged),
-    /// None. With a key that ends with `/`, this is a directory.
+    /// No data. With a key that ends with `/`, the object is a directory.
     Empty,
-    /// That of the present object, which only gets other attributes.
+    /// The data of the existing object, which only gets new attributes.
     Present,
     /// The object with this other key, which is renamed.
     Moved(&'a [u8]),
@@ -55,7 +55,7 @@ pub enum Content<'a> {
 /// How an object is put.
 #[derive(Clone, Debug, Default)]
 pub struct Put {
-    /// What the key must be now.
+    /// The precondition on the object that currently has the key.
     pub condition: Condition,
     /// Digests of the data.
     pub tag: Option<ContentTag>,
@@ -79,7 +79,7 @@ impl Client {
 }
 
 impl Bucket {
-    /// The same bucket on behalf of an S3 key, whose directory and rights then apply, too.
+    /// A view of this bucket that acts on behalf of an S3 key, whose directory and rights then apply, too.
     pub fn for_s3_key(&self, s3_key: ClientNumber) -> Bucket {
         Bucket { at: BucketRef { s3_key: Some(s3_key), ..self.at.clone() }, ..self.clone() }
     }
@@ -141,7 +141,8 @@ impl Bucket {
         delimited: bool,
         limit: u32,
     ) -> Result<ObjectPage> {
-        // No key is longer, so more bytes make no difference. They might not fit into a request.
+        // Truncate overlong arguments, which might not fit into a request. No key is that long, so the result
+        // is the same.
         let cut = |text: &[u8]| text[..text.len().min(2 * KEY_BYTES_MAX)].to_vec();
         let (bucket, prefix, after) = (self.at.clone(), cut(prefix), cut(after));
         let request = ListObjects { bucket, prefix, after, delimited, limit };
@@ -176,7 +177,7 @@ impl Bucket {
         pages.try_flatten()
     }
 
-    /// Gives a key its object. When this returns, the object is durable and everybody sees it.
+    /// Creates or replaces the object with this key. When this returns, the object is durable and everybody sees it.
     ///
     /// # Errors
     /// After a refusal nothing has changed. After `Error::Unknown` the object may have been put.
@@ -216,13 +217,14 @@ impl Bucket {
     /// The object keeps its modification time and its tag, but gets another version.
     pub async fn set_attribute(&self, object: &Object, name: &[u8], value: Option<&[u8]>) -> Result<()> {
         match self.client.set_xattr(inode_path(object.info.version.file), name, value, None).await {
-            // Somebody else has removed the attribute or the object, which might as well have happened just after.
+            // Another client has removed the attribute or the object. Treat that as if it had happened just
+            // after this call.
             Err(error) if matches!(error.code(), Some(Code::NoSuchAttribute | Code::NoSuchFileId)) => Ok(()),
             done => done,
         }
     }
 
-    /// Deletes one thing.
+    /// Performs a single deletion.
     pub async fn delete_one(&self, deletion: Deletion) -> Result<()> {
         let about = String::from_utf8_lossy(name_in(&deletion)).into_owned();
         match self.delete(vec![deletion]).await?.pop().flatten() {
@@ -231,10 +233,11 @@ impl Bucket {
         }
     }
 
-    /// Deletes many things, with as few requests as possible. Returns for each why it was refused.
+    /// Performs many deletions, in as few requests as possible. Returns for each `None`, or the code of its
+    /// refusal.
     ///
     /// # Errors
-    /// Those of earlier requests stay deleted.
+    /// A request has failed. The deletions of earlier requests remain in effect.
     pub async fn delete(&self, deletions: Vec<Deletion>) -> Result<Vec<Option<Code>>> {
         if deletions.iter().any(|deletion| name_in(deletion).len() > KEY_BYTES_MAX) {
             return Err(
@@ -274,9 +277,9 @@ impl Bucket {
         });
     }
 
-    /// Waits for the answer to a change. If the caller stops waiting before its deadline, or the masters know no
-    /// deadlines, it can still arrive, and undo what the caller does next. So an empty change follows: it tells
-    /// the masters that this client has given up the earlier one, and they refuse that from then on.
+    /// Sends a mutation, and fences it if it gets no reply. If the caller cancels before the deadline, or the
+    /// masters support no deadlines, the mutation could arrive late and undo the caller's next change. So an
+    /// empty mutation follows, which marks the earlier request as abandoned, and the masters then refuse it.
     async fn fenced(&self, change: Mutation) -> Result<MasterReply> {
         struct Fence<'a>(Option<&'a Bucket>);
         impl Drop for Fence<'_> {
@@ -295,8 +298,9 @@ impl Bucket {
     }
 }
 
-/// Refuses a key that no file can have, or with which no listing would show it. Directories of uploads pass, and
-/// parts have these as their bucket. Existing keys can be read and deleted even if they do not pass.
+/// Refuses a key that is no valid file name, or that listings would hide. Upload directories are allowed, and
+/// so are parts, whose keys are relative to such a directory. Existing keys can be read and deleted even if
+/// they fail this check.
 pub fn check_new_key(key: &[u8]) -> Result<()> {
     let (names, is_directory) = names_of_key(key)?;
     if let Some(bad) = String::from_utf8_lossy(key).chars().find(|c| c.is_control() || is_outside_xml(*c)) {

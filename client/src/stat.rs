@@ -41,7 +41,7 @@ impl CachedStat {
         is_open && self.reported_length.is_none()
     }
 
-    /// For a file that was just created or emptied, so that it has no data yet.
+    /// Converts the lookup of a file that was just created or emptied, whose length is therefore exact.
     pub(crate) fn into_new(self) -> ExactStat {
         let layout = Some(Layout::new(self.chunk.into_iter().collect(), 0));
         ExactStat { layout, ..ExactStat::from(self.attr) }
@@ -60,7 +60,7 @@ impl From<Known> for CachedStat {
     }
 }
 
-/// What the primary of a chunk has reported.
+/// The length and last sequence number of a chunk, according to its primary.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ReportedLength {
     pub length: u64,
@@ -70,11 +70,11 @@ pub(crate) struct ReportedLength {
 /// An entry of a directory.
 #[derive(Clone, Debug)]
 pub struct DirEntry {
-    /// Its name.
+    /// The name within the directory.
     pub name: Vec<u8>,
-    /// What the masters know of it.
+    /// The entry's attributes, as the masters know them.
     pub known: CachedStat,
-    /// Whether it may have extended attributes.
+    /// Whether the entry may have extended attributes.
     pub may_have_xattrs: bool,
 }
 
@@ -99,7 +99,7 @@ impl From<DirEntry> for Entry {
 /// The state of a path at one moment.
 #[derive(Clone, Debug)]
 pub struct ExactStat {
-    /// Its attributes, with the exact length.
+    /// The attributes, with the exact length.
     pub attr: Attr,
     /// Sequence number of the open last chunk, which changes with each write to it; 0 if there is none.
     pub serial: Serial,
@@ -120,7 +120,8 @@ impl From<Attr> for ExactStat {
 }
 
 impl ExactStat {
-    /// The times by which a later answer shows whether the file has changed. `None` if its data can change without that.
+    /// The mtime and ctime, which identify a version of the file's data. `None` while the data can change
+    /// without changing them.
     pub fn version(&self) -> Option<(i64, i64)> {
         let overwriting = self.attr.kind == FileKind::File && self.attr.device & OVERWRITING != 0;
         (!overwriting).then_some(self.reported_times)

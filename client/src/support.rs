@@ -1,4 +1,5 @@
-//! What all folders need: errors, clocks, pauses and numbers of requests. It imports none of them.
+//! Utilities for all other modules: errors, clocks, backoff and request numbering. Imports none of these
+//! modules.
 
 pub(crate) mod backoff;
 pub(crate) mod boot_time;

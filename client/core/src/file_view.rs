@@ -1,24 +1,26 @@
-//! What the kernel of a mount knows of one file: its length, its pages, and its cached attributes. Every length that the
-//! kernel gets comes from here, and so does every notification about the file's data. The caller asks the servers,
-//! answers the kernel, and notifies it.
+//! Tracks what the kernel has cached of one file on a mount: its length, pages and attributes. Every length
+//! that the kernel gets comes from here, and so does every notification about the file's data. The caller
+//! queries the servers, replies to the kernel, and sends the notifications.
 //!
 //! The rules follow from how Linux treats a FUSE file:
 //!
-//! - It discards the pages behind a shorter length, also changed ones. So a length is replaced only by one that was
-//!   measured later.
-//! - It fills the last page with zeros, and raises the length before it drops that page. So the mount has it drop
-//!   pages first, and the length follows.
-//! - It ignores an answer if anything else has happened to the file since it asked. So a program that must find the end
-//!   gets it by a *store* of the last byte, which the kernel never ignores.
-//! - With such an answer it ignores the mode and owner, and checks the old ones. So a check of permissions gets new
-//!   rights before a new length.
-//! - It copies a stored byte over what programs have written there. So while programs can write, only a byte behind the
-//!   kernel's end is stored.
-//! - It copies a buffered write into its page, and unlocks that before it sends the write. If the page is dropped and read
-//!   again in between, it lacks the write. So after a read by another thread, the next write there has it dropped.
+//! - Linux discards the pages beyond a shorter length, even dirty pages. So a length is replaced only by a
+//!   length that was measured later.
+//! - Linux pads the last page with zeros, and raises the length before it invalidates that page. So the mount
+//!   invalidates the pages first, and reports the length afterwards.
+//! - Linux ignores a reply if anything else has happened to the file since the request. So if a program must
+//!   see the new end, the mount *stores* the last byte (`FUSE_NOTIFY_STORE`), which is never ignored.
+//! - In such a reply Linux also ignores the mode and owner, and checks the old ones. So a permission check
+//!   gets the new mode and owner before a new length.
+//! - Linux copies a stored byte over what programs have written there. So while programs can write, only a
+//!   byte beyond the kernel's end of the file is stored.
+//! - Linux copies a buffered write into its page, and unlocks the page before it sends the write. If the page
+//!   is invalidated and read again in between, it lacks the write. So after a read by another thread, the
+//!   next write to that page invalidates it.
 //!
-//! Nothing here waits. Notifications wait for the locks of pages, which reads, buffered writes and truncations hold or
-//! block until they are answered. So reads and truncations never notify, and buffered writes wait only for a limited time.
+//! Nothing here waits. Notifications wait for page locks, which reads, buffered writes and truncations hold
+//! or block until they get their reply. So reads and truncations never notify, and buffered writes wait only
+//! for a limited time.
 
 mod overwrites;
 mod pages;
@@ -38,52 +40,50 @@ use std::ops::Range;
 /// A length from a cache of the mount is at most this old.
 pub const RECENT: Span = Span::from_ms(550);
 
-/// When a length was measured. The times are those at which the mount began to ask.
+/// When a length was measured, relative to the time at which the mount began its request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Age {
-    /// At any time.
+    /// The length can be arbitrarily old.
     Unknown,
-    /// Up to `RECENT` before this time, or after it.
+    /// Measured at most `RECENT` before this time.
     Recent(Time),
-    /// After this time.
+    /// Measured after this time.
     Fresh(Time),
 }
 
-/// What the mount has found out about a file, with the writes of its own programs.
+/// The attributes of a file as the servers have reported them, including the writes of local programs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Measured {
-    /// In bytes.
     pub length: u64,
     /// Modification time and change time, in nanoseconds since 1970.
     pub times: (i64, i64),
-    /// Who may use the file.
     pub rights: Rights,
-    /// When the length was right.
+    /// When `length` was measured.
     pub age: Age,
 }
 
-/// The length in an answer to the kernel.
+/// The file length to put into a reply to the kernel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Answer {
-    /// In bytes.
     pub length: u64,
-    /// Whether the kernel may cache the answer. Otherwise it has to ask again.
+    /// Whether the kernel may cache the reply.
     pub may_keep: bool,
 }
 
-/// How the data of a write passes the kernel.
+/// Whether a write goes through the kernel's page cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WritePath {
-    /// Through its pages, which have the data before the mount does.
+    /// The page cache has the data before the mount does.
     Buffered,
-    /// Past its pages.
+    /// The write bypasses the page cache.
     Direct,
 }
 
-/// Pages that the kernel has to drop before it gets the answer to a direct write. Call `FileView::dropped` afterwards.
+/// Pages to invalidate before the kernel gets the reply to a direct write. Call `FileView::dropped`
+/// afterwards.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StalePages {
-    /// It begins at the old end of the file.
+    /// Begins at the old end of the file.
     pub range: Range<u64>,
     mark: u64,
 }
@@ -91,11 +91,11 @@ pub struct StalePages {
 /// How a measured length compares with the known one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Order {
-    /// It is the known length now.
+    /// The measured length has become the known length.
     Current,
-    /// It is shorter, and a program here has extended the file since the kernel asked.
+    /// The measured length is shorter, and a local program has extended the file since the kernel's request.
     Overtaken,
-    /// It differs, and can be the older one.
+    /// The lengths differ, and the measured length may be the older of the two.
     Unknown,
 }
 
@@ -103,35 +103,37 @@ enum Order {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Cached {
     Nothing,
-    /// A length, and the two times.
+    /// The length, with the modification and change time.
     One(u64, (i64, i64)),
-    /// It got different ones, and may have ignored the later.
+    /// The kernel got differing replies, and may have ignored the later reply.
     Several,
 }
 
 /// The owner of one file's length and version on a mount. It lives as long as the kernel knows the file.
 #[derive(Debug)]
 pub struct FileView {
-    /// The latest known length. Reads must find that many bytes. It was right at some time within `measured`.
+    /// The latest known length. Reads must find that many bytes. The file had this length at some time within
+    /// `measured`.
     length: u64,
     measured: Range<Time>,
-    /// The length in answers, at most `length`. While the file is open, it grows only by showings and writes, so no page
-    /// has zeros in place of data before it.
+    /// The length in replies to the kernel, at most `length`. While the file is open, only a `KernelRefresh`
+    /// or a write raises it, so that no cached page before it has zeros in place of data.
     visible: u64,
     /// The kernel has at least this length, whichever answers it has ignored. At most `visible`.
     least: u64,
-    /// How often `length` has gone down.
+    /// How often `length` has decreased.
     cuts: u64,
-    /// Whether a byte is on its way to the kernel.
+    /// Whether a notification that stores the last byte in the page cache is in flight.
     is_storing: bool,
     cached: Cached,
     pages: Pages,
     overwrites: Overwrites,
     rights: ToldRights,
-    /// Open handles, and those of them through which programs can change data.
+    /// The number of open handles. `writers` counts the writable handles among them.
     handles: u32,
     writers: u32,
-    /// Writes in progress, and the greatest end of a write since there was none.
+    /// The number of writes in progress. `writes_end` is the highest end offset of a write since this was
+    /// last 0.
     writes: u32,
     reach: u64,
     /// When a write last made the file longer.
@@ -139,7 +141,7 @@ pub struct FileView {
 }
 
 impl FileView {
-    /// For a file that the kernel is about to get with this length.
+    /// Creates the view of a file that the kernel is about to get with this length.
     pub fn new(length: u64) -> FileView {
         FileView {
             length,
@@ -160,8 +162,9 @@ impl FileView {
         }
     }
 
-    /// For a file that the kernel has got from an earlier process, which had these results of `visible_length` and `has_pages`.
-    /// The kernel may have ignored any answer, and its pages can be of any version.
+    /// Restores the view of a file that the kernel got from the previous worker process, from that worker's
+    /// `visible_length` and `has_pages`. The kernel may have ignored any reply, and its pages can be of any
+    /// version.
     pub fn resumed(now: Time, length: u64, has_pages: bool) -> FileView {
         let mut view =
             FileView { measured: now..now, least: 0, cached: Cached::Several, ..FileView::new(length) };
@@ -171,12 +174,11 @@ impl FileView {
         view
     }
 
-    /// The length in answers.
+    /// The length in replies to the kernel.
     pub fn visible_length(&self) -> u64 {
         self.visible
     }
 
-    /// The latest known length.
     pub fn length(&self) -> u64 {
         self.length
     }
@@ -186,21 +188,22 @@ impl FileView {
         self.pages.has_any()
     }
 
-    /// Whether it has ever had any.
+    /// Whether the kernel has ever cached a page of the file.
     pub fn has_had_pages(&self) -> bool {
         self.pages.mark() > 0
     }
 
     // --- lengths -----------------------------------------------------------------------------------
 
-    /// Takes a length for a call that began at this time. If it returns `false`, the call must measure again.
+    /// Records the length measured for a call that started at `began`. On `false`, the caller must measure
+    /// again.
     pub fn learn(&mut self, now: Time, began: Time, found: &Measured) -> bool {
         self.rights.on_request();
         self.order(now, found.length, found.age) != Order::Unknown || self.measured.start >= began
     }
 
-    /// The length for an answer that the kernel gets now. Call `learn` and carry out a `Showing` before, unless the
-    /// kernel can ask again.
+    /// Chooses the length for a reply to the kernel. Call `learn` and run a `KernelRefresh` first, unless the
+    /// kernel can repeat its request.
     pub fn answer(&mut self, now: Time, found: &Measured) -> Answer {
         let asked = if let Age::Recent(at) | Age::Fresh(at) = found.age { at } else { now };
         self.rights.on_answer(found.rights, asked);
@@ -220,7 +223,7 @@ impl FileView {
         self.visible < self.length || self.is_storing
     }
 
-    /// Whether a showing has to precede this answer to a request for attributes.
+    /// Whether a `KernelRefresh` must precede the reply with these attributes.
     pub fn needs_showing(&self, found: &Measured) -> ShowingNeed {
         match (self.is_behind(), self.rights.are_known(found.rights)) {
             (false, _) => ShowingNeed::No,
@@ -259,7 +262,8 @@ impl FileView {
         }
     }
 
-    /// A program here has truncated the file since this time. The kernel always takes the answer to that.
+    /// Records a truncation by a local program that started at `began`. The kernel never ignores the reply to
+    /// a truncation.
     pub fn truncated(&mut self, now: Time, began: Time, length: u64) {
         if length == 0 && self.least > 0 {
             self.pages.dropped(self.pages.mark());
@@ -272,12 +276,13 @@ impl FileView {
 
     // --- handles -----------------------------------------------------------------------------------
 
-    /// A program opens the file. Carry out a `Showing` next, and then call `add_writer` if the handle can write.
+    /// Counts a newly opened handle. Run a `KernelRefresh` next, and then call `add_writer` if the handle is
+    /// writable.
     pub fn add_handle(&mut self) {
         self.handles += 1;
     }
 
-    /// The handle that was added last can change data.
+    /// Counts the most recently added handle as writable.
     pub fn add_writer(&mut self) {
         self.writers += 1;
     }
@@ -291,14 +296,13 @@ impl FileView {
         }
     }
 
-    /// Whether a program has the file open.
     pub fn is_open(&self) -> bool {
         self.handles > 0
     }
 
     // --- reads and writes --------------------------------------------------------------------------
 
-    /// The kernel reads data into its pages, for this thread of a program.
+    /// Records that the kernel reads `range` into its page cache on behalf of `thread`.
     pub fn begin_fill(&mut self, now: Time, range: Range<u64>, thread: u32) {
         self.pages.fill();
         if self.writers > 0 && !Mutant::ReadOvertakesWrite.on() {
@@ -306,14 +310,14 @@ impl FileView {
         }
     }
 
-    /// A read has ended before `length`, although the servers were asked anew at this time. They had this length then.
-    /// The kernel takes the end of a read for that of the file.
+    /// Records a short read: when queried again at `asked`, the servers had only `length` bytes. The kernel
+    /// treats the end of a short read as the end of the file.
     pub fn ended_early(&mut self, now: Time, asked: Time, length: u64) {
         self.order(now, length, Age::Fresh(asked));
         self.least = self.least.min(length);
     }
 
-    /// A program begins to write up to this offset.
+    /// Records the start of a write that ends at offset `end`.
     pub fn begin_write(&mut self, end: u64, path: WritePath) {
         (self.writes, self.reach) = (self.writes + 1, self.reach.max(end));
         if path == WritePath::Buffered {
@@ -321,7 +325,7 @@ impl FileView {
         }
     }
 
-    /// Reads find the data of a write now, which ends at this offset.
+    /// Records that a write up to offset `end` has become visible to reads. Returns the pages to invalidate.
     pub fn written(&mut self, now: Time, end: u64, path: WritePath) -> Option<StalePages> {
         if end > self.length {
             (self.length, self.extended) = (end, now);
@@ -331,12 +335,12 @@ impl FileView {
         (is_padded && end > self.visible && !Mutant::WriteBeforeDrop.on()).then_some(stale)
     }
 
-    /// The kernel has dropped the pages at the old end.
+    /// Records that the kernel has invalidated the pages at the old end of the file.
     pub fn dropped(&mut self, stale: &StalePages) {
         self.pages.dropped_last(stale.mark);
     }
 
-    /// The kernel gets the answer to a write that has reached this offset, or has failed.
+    /// Records the reply to a write that has reached offset `end`, or has failed (`None`).
     pub fn end_write(&mut self, end: Option<u64>) {
         self.writes -= 1;
         if self.writes == 0 {

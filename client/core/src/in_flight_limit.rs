@@ -6,15 +6,15 @@
 #[derive(Clone, Debug)]
 pub struct InFlightLimit {
     now: usize,
-    /// The minimum, which keeps one link busy.
+    /// The minimum limit, which keeps one link busy.
     few: usize,
-    /// The maximum if requests take long, but do not wait for each other.
+    /// The maximum limit while requests are slow, but do not queue behind each other.
     more: usize,
-    /// A request that takes less than this waits for disks, which process many at a time, and not for a
-    /// shared link. Then up to `most` are in flight. In milliseconds.
+    /// A request faster than this is bound by disks, which serve many requests in parallel, and not by a
+    /// shared link. The limit may then grow to `max_if_fast`.
     near_ms: u64,
     most: usize,
-    /// Time of the fastest request so far, in milliseconds. It is assumed to have waited for no other.
+    /// Latency of the fastest request so far, taken as the latency without queueing.
     quickest_ms: u64,
 }
 
@@ -41,7 +41,7 @@ impl InFlightLimit {
             self.now = (self.now + 1).min(self.most);
             return;
         }
-        // Estimated number of requests in flight that only waited for others.
+        // Estimate how many of the requests in flight were merely queued.
         let waited = self.now as f64 * (1.0 - self.quickest_ms as f64 / ms as f64);
         self.now = match waited {
             ..0.5 => self.now + 1,

@@ -8,7 +8,7 @@ use std::ops::Deref;
 #[derive(Clone, Debug, Default)]
 pub struct Layout {
     chunks: Vec<ChunkInfo>,
-    /// The snapshot in which the file is seen, or 0.
+    /// The snapshot through which the file is read, or 0 for the live file.
     snapshot: u64,
     /// The last sequence number of the open last chunk when its length was requested; 0 if there is none.
     serial: Serial,
@@ -21,17 +21,15 @@ pub struct ChunkRange {
     pub chunk: usize,
     /// First byte in the chunk.
     pub offset: u64,
-    /// Length in bytes.
     pub len: u64,
 }
 
 impl Layout {
-    /// The layout of a file with these chunks.
     pub fn new(chunks: Vec<ChunkInfo>, snapshot: u64) -> Layout {
         Layout { chunks, snapshot, serial: Serial(0) }
     }
 
-    /// The snapshot in which the file is seen, or 0.
+    /// The snapshot through which the file is read, or 0 for the live file.
     pub fn snapshot(&self) -> u64 {
         self.snapshot
     }
@@ -47,7 +45,6 @@ impl Layout {
         self.serial = serial;
     }
 
-    /// The chunks.
     pub fn chunks(&self) -> &[ChunkInfo] {
         &self.chunks
     }
@@ -58,7 +55,6 @@ impl Layout {
         self.chunks.push(chunk);
     }
 
-    /// Sets the length of the last chunk.
     pub fn set_last_length(&mut self, length: u64) {
         if let Some(last) = self.chunks.last_mut() {
             last.length = length;
@@ -76,7 +72,6 @@ impl Layout {
         self.chunks.last().map_or(0, |c| c.start + c.length)
     }
 
-    /// Whether the file is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -87,7 +82,7 @@ impl Layout {
         Layout::spans_of(self, offset, len, max).collect()
     }
 
-    /// The same, one at a time. A list for a large file would not fit into memory.
+    /// Like `spans`, but lazy: the list for a huge file would not fit into memory.
     pub fn spans_of<L: Deref<Target = Layout>>(
         layout: L,
         offset: u64,

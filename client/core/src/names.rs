@@ -1,7 +1,8 @@
-//! The names and attributes that a mount has in its cache, and the lease under which it may answer from there. The
-//! leading master has it drop what other clients are about to change, and waits until the kernel has dropped it, too.
+//! A mount's cache of names and attributes, and the lease under which the cache is valid. Before another
+//! client changes an entry, the leading master sends an invalidation, and waits until both the mount and its
+//! kernel have applied it.
 //!
-//! The caller sends the requests, answers the kernel, and notifies it.
+//! The caller sends the requests, replies to the kernel, and notifies the kernel.
 
 mod concerned;
 mod tables;
@@ -23,74 +24,77 @@ use told::Told;
 
 /// Length of a lease.
 const LEASE: Span = Span::from_ms(CACHE_MS);
-/// The number of names of a file can be out of date for this long.
+/// How long the cached link count of a file may be stale.
 const LINKS: Span = Span::from_ms(1000);
 /// The lease is extended for this long after a program has used a name or an attribute.
 const IN_USE: Span = Span::from_ms(1000);
 /// Maximum number of directories that a new lease takes over from an earlier one.
 const KEPT_MAX: usize = 4096;
-/// Maximum number of directories, until the masters tell how many a mount may have.
+/// Maximum number of cached directories, until the masters report their own limit.
 const DIRECTORIES_MAX: usize = 8192;
-/// With more directories than this that were given up lately, all answers that are on their way are used only once.
+/// Maximum size of `Names::unregistered`. On overflow, none of the replies in flight is cached.
 const LEFT_MAX: usize = 4096;
 /// A directory with up to this many entries is listed at its first lookup.
 const SMALL_DIRECTORY: u64 = 128;
-/// Others are listed after this many lookups ...
+/// A larger directory is listed after at least this many cache misses.
 const LOOKUPS_MIN: u64 = 8;
-/// ... or one for this many of its entries, if that is more. To list 500 names costs about as much as ten lookups.
+/// A large directory is listed after one cache miss per this many entries. Listing 500 names costs about as
+/// much as ten lookups.
 const NAMES_A_LOOKUP: u64 = 32;
-/// Directories with more entries are not listed.
+/// Directories with more entries than this are never prefetched by a listing.
 const LISTED_MAX: u64 = 10_000;
 
 /// A directory and a name in it.
 pub type NameIn = (FileId, Vec<u8>);
 
-/// For how long the kernel may use an answer. Zero means only for the call that has asked.
+/// How long the kernel may cache a reply. With zero, the reply serves only the current call.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KernelTimes {
-    /// The name, present or absent.
+    /// Timeout of the directory entry, positive or negative.
     pub name: Span,
-    /// The attributes.
     pub attr: Span,
 }
 
-/// A request to the masters that is under way.
+/// The state of the cache when a request was sent to the masters, which decides whether the reply may be
+/// cached.
 #[derive(Clone, Copy, Debug)]
 pub struct Asked {
-    /// The lease, which the request has to name.
+    /// The lease to send with the request.
     pub lease: Option<CacheLease>,
     at: Time,
-    /// How often directories had been given up before.
+    /// The value of `Names::unregistrations` when the request was sent.
     left: u64,
 }
 
-/// A change by a program on this mount that is under way.
+/// A change by a local program that is in flight to the masters.
 #[derive(Clone, Copy, Debug)]
 pub struct OwnChange {
-    /// The number, which the request has to name.
+    /// Identifies the change in the request.
     pub number: u64,
-    /// The lease, and when it was sent.
+    /// The lease, and the time at which the request was sent.
     pub asked: Asked,
 }
 
-/// What the kernel has to drop. Call `Names::dropped` afterwards.
+/// Entries to invalidate in the kernel's cache. Call `Names::dropped` afterwards.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KernelDrop {
-    /// The number of the drop, and the lease for which it counts.
+    /// The sequence number of the invalidation under `lease`.
     pub number: u64,
     lease: Option<CacheLease>,
-    /// Names that the kernel knows, and that change. It unmounts what is mounted on them.
+    /// Cached names that are about to change. Invalidating a name unmounts whatever is mounted on it.
     pub names: Vec<NameIn>,
-    /// Names for which it has to ask again. They may still be right, so programs must not notice it.
+    /// Names that the kernel must revalidate. Such a name may still be correct, so programs must not notice
+    /// the expiry.
     pub expired: Vec<NameIn>,
-    /// An answer that arrives after the expiry of its name makes that valid again. All have arrived by this time.
+    /// By this time all replies about `expired` have reached the kernel. A reply that arrived after the
+    /// expiry would make its name valid again.
     pub expire_from: Time,
-    /// Inodes whose attributes it has to drop. If the kernel does not know an inode before this time, the answer about it is
-    /// still on its way.
+    /// Inodes whose attributes to invalidate. If the kernel does not know an inode before the given time, the
+    /// reply about that inode is still in flight.
     pub inodes: Vec<(FileId, Time)>,
-    /// The kernel uses nothing of this any more after this time.
+    /// When all of these entries time out in the kernel anyway.
     pub until: Time,
-    /// The last answer that the kernel had been given.
+    /// The number of the last reply that the kernel got before this invalidation.
     last: u64,
 }
 
@@ -100,35 +104,35 @@ struct Own {
     inodes: Vec<FileId>,
 }
 
-/// The cache of a mount.
+/// A mount's cache of names and attributes.
 #[derive(Debug, Default)]
 pub struct Names {
     mount: ClientId,
     attempt: u64,
     lease: Option<CacheLease>,
-    /// Nothing is answered from here after this time, nor does the kernel use anything.
+    /// The end of the lease. Afterwards neither this cache nor the kernel's serves any entry.
     until: Time,
-    /// Whether the lease must not be used or extended any more, but only listened to.
+    /// Whether the lease is abandoned: no longer used or renewed, but still polled for invalidations.
     is_given_up: bool,
-    /// The masters grant no lease before.
+    /// The masters grant no lease before this time.
     refused_until: Time,
     used: Time,
     /// Whether the lease runs out although programs use the cache.
     is_paused: bool,
-    /// The log time until which all changes of others are known here.
+    /// The log time up to which this cache has seen all changes by other clients.
     known_ns: u64,
     directories_max: usize,
     tables: Tables,
     /// Directories from an earlier lease that are not registered yet.
     kept: Vec<FileId>,
-    /// Directories that are not in the cache any more, and the first poll that tells it. Until the masters know, they
-    /// must not be cached again: that poll could take back the new registration.
+    /// Evicted directories, each with the first poll that reports the eviction. Until the masters have that
+    /// poll, the directory must not be cached again: the poll could cancel the new registration.
     returned: BTreeMap<FileId, u64>,
-    /// Directories that the masters do not count as cached any more. Answers to requests before that could have registered
-    /// them, and are not cached.
+    /// Directories that the masters no longer track for this mount, each with the value of `unregistrations`
+    /// at that time. Replies to earlier requests rely on the old registration, and are not cached.
     left: BTreeMap<FileId, u64>,
     left_last: u64,
-    /// The same for all that are not in `left`.
+    /// The value assumed for directories that are missing from `unregistered`.
     left_all: u64,
     polls: u64,
     received: u64,
@@ -139,7 +143,7 @@ pub struct Names {
 }
 
 impl Names {
-    /// An empty cache. The mount must not send changes under this id: the masters leave out what a client has changed itself.
+    /// An empty cache. The mount must not send changes under this id: the masters send a client no invalidations for its own changes.
     pub fn new(mount: ClientId) -> Names {
         Names { mount, directories_max: DIRECTORIES_MAX, ..Names::default() }
     }
@@ -149,7 +153,7 @@ impl Names {
         !self.is_paused && now.since(self.used) < IN_USE
     }
 
-    /// Lets the lease run out and requests no other, or ends such a pause.
+    /// Pauses or resumes caching. While paused, the lease expires and no new lease is requested.
     pub fn pause(&mut self, is_paused: bool) {
         self.is_paused = is_paused;
     }
@@ -159,12 +163,11 @@ impl Names {
         self.until
     }
 
-    /// How often the masters were asked what to drop.
+    /// How often the masters were polled for invalidations under this lease.
     pub fn polls(&self) -> u64 {
         self.polls
     }
 
-    /// The mount's id.
     pub fn mount(&self) -> ClientId {
         self.mount
     }
@@ -176,10 +179,11 @@ impl Names {
         self.lease.is_some() && !self.is_given_up && now < self.until
     }
 
-    /// What a name leads to, if the cache has the answer.
+    /// Looks a name up in the cache.
     pub fn look_up(&mut self, now: Time, directory: FileId, name: &[u8]) -> Leads {
         self.used = now;
-        // A listing says nothing about these: one is hidden, and the others are refused instead of being absent.
+        // A listing does not prove these names absent: the snapshot directory is hidden, and an overlong name
+        // is an error.
         let is_unlisted = name == SNAPSHOT_DIR || name.len() > NAME_BYTES_MAX;
         if !self.is_valid(now) || is_unlisted || self.is_changing(directory, name) {
             return Leads::Unknown;
@@ -187,7 +191,7 @@ impl Names {
         self.tables.leads(now, self.attempt, directory, name)
     }
 
-    /// What is known of an inode.
+    /// The cached attributes of an inode, if they are valid.
     pub fn attr(&mut self, now: Time, inode: FileId) -> Option<&Known> {
         self.used = now;
         if !self.is_valid(now) || self.own.values().any(|own| own.inodes.contains(&inode)) {
@@ -196,12 +200,12 @@ impl Names {
         self.tables.node(now, self.attempt, inode).map(|(known, ..)| known)
     }
 
-    /// What is known of a file is outdated, although nobody has changed it: its chunk has another primary.
+    /// Evicts a file that is unchanged, but whose cached chunk configuration names a former primary.
     pub fn forget(&mut self, inode: FileId) {
         self.tables.changed(inode, None, 0);
     }
 
-    /// A chunk is sealed at this length. The masters have no mount drop anything for that.
+    /// Records that a chunk was sealed at this length. The masters send no invalidation for a seal.
     pub fn sealed(&mut self, file: FileId, handle: ChunkHandle, length: u64) {
         self.tables.sealed(file, handle, length);
     }
@@ -224,8 +228,8 @@ impl Names {
         self.tables.inodes_in(directory)
     }
 
-    /// The masters have to be asked for a name. Returns whether to list the whole directory instead of asking for further
-    /// ones.
+    /// Counts a cache miss. Returns whether to list the whole directory instead of looking up further names
+    /// one by one.
     pub fn shall_list(&mut self, now: Time, directory: FileId) -> bool {
         if !self.is_valid(now) {
             return false;
@@ -237,8 +241,9 @@ impl Names {
             || asked.is_multiple_of((count / NAMES_A_LOOKUP).max(LOOKUPS_MIN) as usize)
     }
 
-    /// The kernel gets an answer now. Returns for how long it may use that: if the cache still has the same answer, until
-    /// shortly before the end of the lease. `read_ns` belongs to the attributes.
+    /// Records a reply to the kernel, and returns how long the kernel may cache it: until shortly before the
+    /// lease ends, provided that this cache still agrees with the reply. `read_ns` is the log time at which
+    /// the attributes were read.
     pub fn tell(
         &mut self,
         now: Time,
@@ -272,7 +277,7 @@ impl Names {
         times
     }
 
-    /// How long the kernel may use what is right until the end of the lease.
+    /// The kernel's cache timeout for an entry that is valid up to `until`, capped by the lease.
     fn kernel_time(&self, now: Time, until: Time) -> Span {
         if Mutant::KernelOutlives.on() {
             return Span::from_ms(1000);
@@ -280,7 +285,8 @@ impl Names {
         Span(until.min(self.until).since(now).0.saturating_sub(Span::from_ms(CACHE_ANSWER_MS).0))
     }
 
-    /// The kernel gets a name or, without one, attributes of a directory that no other client can change until then.
+    /// Records that the kernel caches a name in a delegated directory up to `until`, or, without `name`, the
+    /// attributes of `inode`.
     pub fn tell_own(
         &mut self,
         now: Time,
@@ -295,14 +301,14 @@ impl Names {
         }
     }
 
-    /// What the kernel has to drop before other clients can change a directory.
+    /// The kernel's entries to invalidate before other clients may change a directory.
     pub fn told_in(&self, now: Time, directory: FileId) -> KernelDrop {
         let mut drop = self.told.drop(now, 0, vec![], vec![]);
         self.told.add_directory(&mut drop, directory);
         drop
     }
 
-    /// A request is about to be sent.
+    /// Captures the state of the cache just before a request is sent to the masters.
     pub fn ask(&mut self, now: Time) -> Asked {
         self.used = now;
         let lease = self.lease.filter(|_| self.is_valid(now));
@@ -318,7 +324,8 @@ impl Names {
             && !self.returned.contains_key(&directory)
     }
 
-    /// The masters have answered: a name in a directory has these attributes, or is absent; or an inode has them.
+    /// Caches the masters' reply to a lookup of a name or, without a name, of an inode. `known` is `None` if
+    /// the name is absent.
     pub fn on_answer(
         &mut self,
         now: Time,
@@ -332,15 +339,16 @@ impl Names {
             let inode = known.as_ref().map(|known| known.attr.file);
             self.tables.add_name(key, (directory, name), inode, read_ns);
         }
-        // The masters do not tell when the times of a directory change that changes all the time.
+        // The masters send no invalidations for the timestamps of a frequently changed (hot) directory.
         if let Some((known, home)) = known.zip(may.attr).filter(|_| !may.is_hot)
             && self.may_add(now, asked, home)
         {
-            // Nobody is told when a name is deleted for good that was in a removed directory.
+            // The link count can go stale: no invalidation is sent when a name in a removed directory is
+            // finally deleted.
             let is_linked = known.attr.kind != FileKind::Directory && known.attr.links > 1;
             let until = if is_linked { asked.at + LINKS } else { Time::NEVER };
             if known.attr.kind == FileKind::Directory && known.attr.count == 0 {
-                // That is as good as a listing.
+                // An entry count of zero is equivalent to an empty listing.
                 let may = MayCache { name: true, ..*may };
                 self.tables.add_page((now, self.attempt, until), home, &[], (&[], false), (read_ns, &may));
             }
@@ -349,7 +357,7 @@ impl Names {
         self.trim(now);
     }
 
-    /// The masters have listed a part of a directory: the entries after `after`, and whether more follow.
+    /// Caches one page of a directory listing from the masters.
     pub fn on_page(
         &mut self,
         now: Time,
@@ -365,13 +373,13 @@ impl Names {
         }
     }
 
-    /// A directory is not in the cache any more, and the masters know that.
+    /// Evicts a directory that the masters no longer track for this mount.
     fn leave(&mut self, directory: FileId) {
         self.tables.directories.remove(&directory);
         self.outdate_answers(directory);
     }
 
-    /// Answers about a directory that are on their way are not cached.
+    /// Prevents the replies in flight about a directory from being cached.
     fn outdate_answers(&mut self, directory: FileId) {
         self.left_last += 1;
         if self.left.len() >= LEFT_MAX {
@@ -381,13 +389,14 @@ impl Names {
         self.left.insert(directory, self.left_last);
     }
 
-    /// Returns directories that no program has used for long, if there are too many.
+    /// Evicts the least recently used directories if there are too many. The next poll reports them to the
+    /// masters.
     fn trim(&mut self, now: Time) {
         let (count, limit) = (self.tables.directories.len(), self.directories_max);
         if count <= limit {
             return;
         }
-        // The kernel may still use what it got within the length of a lease.
+        // The kernel may still cache entries that it got less than one lease period ago.
         let unused = self.tables.directories.iter().filter(|(_, known)| now.since(known.used) > LEASE);
         let mut unused: Vec<(Time, FileId)> = unused.map(|(at, known)| (known.used, *at)).collect();
         unused.sort();
@@ -404,16 +413,17 @@ impl Names {
         self.own.values().any(|own| own.names.iter().any(|(at, its)| *at == directory && its == name))
     }
 
-    /// A program changes names, or attributes of inodes. Until that is answered, the cache does not answer for these.
+    /// Registers a local change of names or attributes. Until `end_change`, lookups of these bypass the
+    /// cache.
     pub fn begin_change(&mut self, now: Time, names: Vec<NameIn>, inodes: Vec<FileId>) -> OwnChange {
         self.own_last += 1;
         self.own.insert(self.own_last, Own { names, inodes });
         OwnChange { number: self.own_last, asked: self.ask(now) }
     }
 
-    /// A change has ended. `seen` is `None` if nobody knows whether it was carried out, or will be. `read_ns` is when the
-    /// masters have read what was there afterwards. Returns what the kernel has to drop: it carries out only a part of the
-    /// change itself.
+    /// Completes a local change. `seen` is `None` if the outcome is unknown. `read_ns` is the log time at
+    /// which the masters read the resulting state. Returns the entries to invalidate in the kernel, which
+    /// applies only part of the change to its cache itself.
     pub fn end_change(
         &mut self,
         now: Time,
@@ -422,7 +432,7 @@ impl Names {
     ) -> KernelDrop {
         let own = self.own.remove(&change.number).expect("it has begun");
         let Some((ChangeSeen { changed, after }, read_ns)) = seen else {
-            // It could be carried out much later, and the masters would not ask this lease.
+            // The change could still be applied much later, and this lease would get no invalidation for it.
             self.tables.forget_names();
             self.is_given_up = true;
             return self.told.drop(now, 0, own.names, own.inodes);
@@ -434,13 +444,14 @@ impl Names {
                 self.tables.changed(*at, None, read_ns);
             }
         }
-        // The masters name only inodes that have a name, and this mount may not know that one has lost it.
+        // The masters report only inodes that still have a name, and this mount may not know that an inode
+        // was unlinked.
         own.inodes.iter().for_each(|inode| self.tables.changed(*inode, None, read_ns));
         let mut inodes = vec![];
         for (at, name) in changed.into_iter().flatten() {
             self.tables.changed(at, name.as_deref(), read_ns);
-            // The kernel itself drops the attributes of directories in which a program changes names, and those of inodes that
-            // it changes or removes. It keeps those of an inode that gets another name.
+            // The kernel itself invalidates the attributes of directories in which a program changes names,
+            // and of inodes that the program changes or removes, but not of an inode that gets another name.
             if name.is_none()
                 && own.names.len() != 1
                 && !own.names.iter().any(|(directory, _)| *directory == at)
@@ -452,13 +463,14 @@ impl Names {
             let known = found.map(|(attr, chunk)| Known { attr, chunk, lacks_xattrs: false, read_ns });
             self.on_answer(now, &change.asked, (directory, name.as_deref()), (known, read_ns), &may);
         }
-        // If they are cached with the new name, others will have this mount drop them.
+        // Attributes that are cached under the new name can stay: the masters will invalidate them when they
+        // change.
         inodes.retain(|inode| own.names.is_empty() || self.tables.node(now, self.attempt, *inode).is_none());
         self.told.drop(now, 0, vec![], inodes)
     }
 
-    /// The kernel has moved a name, and keeps the time for which it may use it. Returns whether it has to drop the new
-    /// name: the masters would not tell when that changes.
+    /// Records a rename in the kernel, which carries the entry's timeout over to the new name. Returns
+    /// whether the new name must be invalidated, because the masters would not report changes to it.
     pub fn moved(&mut self, now: Time, from: &NameIn, to: &NameIn) -> bool {
         let Some(until) = self.told.until(now, from) else { return false };
         // If two names were exchanged, this is called for each.
@@ -466,7 +478,8 @@ impl Names {
         self.tables.leads(now, self.attempt, to.0, &to.1) == Leads::Unknown
     }
 
-    /// A program has removed a name, and the kernel does not use it any more when it gets the answer.
+    /// Records that a local program has removed a name. The kernel evicts the entry itself when it gets the
+    /// reply.
     pub fn removed(&mut self, name: &NameIn) {
         self.told.forget_name(name);
     }
@@ -525,7 +538,8 @@ impl Names {
         }
     }
 
-    /// The masters have answered a request that was sent at this time. Returns what the kernel has to drop.
+    /// Handles the masters' reply to a lease request sent at `sent`. Returns the invalidations for the
+    /// kernel.
     pub fn on_reply(
         &mut self,
         now: Time,
@@ -568,7 +582,7 @@ impl Names {
         vec![]
     }
 
-    /// The masters know what this poll has returned.
+    /// Completes the evictions that the masters have acknowledged by answering this poll.
     fn on_returned(&mut self, poll: u64) {
         let known = self.returned.iter().filter(|(_, first)| **first <= poll);
         let known: Vec<FileId> = known.map(|(directory, _)| *directory).collect();
@@ -578,8 +592,8 @@ impl Names {
         }
     }
 
-    /// The lease lasted this long when the masters got the request, so at least since it was sent. Clocks can run at
-    /// different rates.
+    /// Extends the lease, which had `left_ns` to run when the masters got the request. To be safe, counts
+    /// from `sent`, and allows for clock drift.
     fn hold(&mut self, now: Time, sent: Time, left_ns: u64) {
         let from = if Mutant::CacheByReceipt.on() { now } else { sent };
         self.until = self.until.max(from + Span(left_ns / 100 * (100 - DRIFT_PERCENT)));
@@ -588,7 +602,7 @@ impl Names {
     fn on_begun(&mut self, registered: &[FileId], forget: Option<&[FileId]>) {
         let Some(forget) = forget else {
             self.kept.clear();
-            // So is which answers are outdated.
+            // The whole cache is discarded, so no reply in flight may be cached either.
             self.left.clear();
             self.left_last += 1;
             self.left_all = self.left_last;
@@ -624,12 +638,12 @@ impl Names {
             inodes.push(inode);
         }
         if drop.is_hot {
-            // The masters tell nothing of files there any more.
+            // The masters send no more invalidations for files in a hot directory.
             self.outdate_answers(*directory);
             self.tables.keep_subdirectories(*directory);
         }
         if drop.own.is_some_and(|own| self.own.contains_key(&own)) {
-            // The kernel carries the change out itself when it is answered.
+            // The kernel applies this mount's own change to its cache when it gets the reply.
             return None;
         }
         if !Mutant::ConfirmBeforeKernel.on() {
@@ -642,7 +656,7 @@ impl Names {
         Some(KernelDrop { lease: self.lease, ..kernel })
     }
 
-    /// The kernel has dropped this. The next poll tells the masters.
+    /// Records that the kernel has applied an invalidation. The next poll acknowledges it to the masters.
     pub fn dropped(&mut self, drop: &KernelDrop) {
         if drop.lease == self.lease {
             self.unfinished.remove(&drop.number);
@@ -652,7 +666,7 @@ impl Names {
 }
 
 impl Own {
-    /// Whether a change concerns the attributes of an inode.
+    /// Whether the change affects the attributes of an inode.
     fn concerns(&self, inode: FileId) -> bool {
         self.inodes.contains(&inode) || self.names.iter().any(|(at, _)| *at == inode)
     }

@@ -11,13 +11,13 @@ use std::collections::VecDeque;
 const WINDOW: usize = 32;
 /// Number of directories that are remembered.
 const DIRECTORIES_MAX: usize = 64;
-/// What a read ahead costs. Each file that was not read ahead earns 1.
+/// The credit that prefetching one file costs. Opening a file that was not prefetched earns 1.
 const COST: u32 = 8;
 /// The credit with which a mount begins.
 const CREDIT_FIRST: u32 = 64 * COST;
-/// The most credit that it can have.
+/// The maximum credit of a mount.
 const CREDIT_MAX: u32 = 256 * COST;
-/// With less credit than this, no directory is sorted.
+/// With less credit than this, no new prediction is made, which would require sorting a directory.
 const CREDIT_MIN: u32 = 4 * COST;
 
 #[derive(Debug)]
@@ -27,17 +27,18 @@ struct Directory {
     last: FileId,
     /// The files that will probably be opened next.
     next: VecDeque<FileId>,
-    /// How many were read ahead, and are not opened yet.
+    /// How many files were prefetched, and are not opened yet.
     ahead: usize,
 }
 
 /// The small files that programs have opened lately.
 #[derive(Debug)]
 pub struct ReadAhead {
-    /// The one that was used last is at the end.
+    /// Ordered from least to most recently used.
     directories: VecDeque<Directory>,
     credit: u32,
-    /// Whether the last file was read ahead. Then the first file of the next directory is reason enough.
+    /// Whether the last opened file had been prefetched. If so, prefetching starts at the first open in the
+    /// next directory.
     was_useful: bool,
 }
 
@@ -48,8 +49,8 @@ impl Default for ReadAhead {
 }
 
 impl ReadAhead {
-    /// A program opens a small file that the kernel has no pages of. `inodes` returns those of its directory in the order
-    /// of their names. `read` reads a file ahead, and returns `false` if that is useless or impossible.
+    /// Handles the opening of a small uncached `file` in directory `id`. `inodes` returns the directory's
+    /// inodes in name order. `read` prefetches a file, and returns `false` if that is useless or impossible.
     pub fn on_open(
         &mut self,
         (id, file): (FileId, FileId),
@@ -87,8 +88,8 @@ impl ReadAhead {
     }
 }
 
-/// The other inodes, from the one after `file` on and then from the beginning, in the order in which `file` follows
-/// `last` more closely.
+/// Predicts the next files: the inodes after `file`, wrapping around. Uses name order or inode order,
+/// whichever puts `file` closer after `last`.
 fn following(by_name: Vec<FileId>, last: FileId, file: FileId) -> VecDeque<FileId> {
     let mut by_inode = by_name.clone();
     by_inode.sort_unstable();

@@ -5,8 +5,8 @@
 
 use common::{ChunkHandle, StoreId};
 
-/// The replicas in the order of their turns for an offset. The first one changes after each `stripe_bytes`, so that
-/// a stream uses all of them, and with each attempt.
+/// The replicas in round-robin order for an offset. The order rotates every `stripe_bytes`, so that a stream
+/// uses all replicas, and with each attempt.
 pub fn in_turn(
     (handle, members): (ChunkHandle, &[StoreId]),
     offset: u64,
@@ -17,9 +17,9 @@ pub fn in_turn(
     (0..members.len()).map(|i| members[(first + i) % members.len()]).collect()
 }
 
-/// Which of equally near replicas is asked first, by the requests of this client that wait for each, in the order of
-/// their turns. The first keeps its turn unless it is behind by more than a quarter of all these requests: smaller
-/// differences come and go while a stream is read ahead.
+/// Picks the index of the replica to read from, given this client's outstanding requests at each equally near
+/// replica, in round-robin order. The first replica is skipped only if it lags by more than a quarter of all
+/// these requests: smaller differences come and go during read-ahead.
 pub fn first_asked(waiting: &[usize]) -> usize {
     let Some((least, fewest)) = waiting.iter().enumerate().min_by_key(|(_, count)| **count) else { return 0 };
     if waiting[0] - fewest > waiting.iter().sum::<usize>() / 4 { least } else { 0 }

@@ -11,7 +11,7 @@ pub struct RequestCounter {
     unanswered: BTreeSet<u64>,
 }
 
-/// What is sent with each attempt of a request.
+/// The ids that are sent with each attempt of a request, so that the server can detect duplicates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ticket {
     /// Number of the request, the same in all attempts.
@@ -21,12 +21,10 @@ pub struct Ticket {
 }
 
 impl RequestCounter {
-    /// A new client.
     pub fn new(client: ClientId) -> RequestCounter {
         RequestCounter { client, next: 1, unanswered: BTreeSet::new() }
     }
 
-    /// The client's id.
     pub fn client(&self) -> ClientId {
         self.client
     }
@@ -39,7 +37,7 @@ impl RequestCounter {
         RequestId { client: self.client, seq }
     }
 
-    /// What to send with an attempt now.
+    /// The ticket for the next attempt of a request.
     pub fn ticket(&self, request: RequestId) -> Ticket {
         let lowest = self.unanswered.first().copied().unwrap_or(request.seq);
         Ticket { request, lowest: lowest.min(request.seq) }

@@ -18,34 +18,34 @@ pub enum RetryAction {
     GiveUp,
 }
 
-/// The attempts of a request that must take effect only once. Servers recognise it for a limited time after they
-/// have carried it out. Later they would do it again, also under a new id. All times are those of a clock that
-/// continues while the client's machine is suspended.
+/// Limits the retries of a request that must take effect only once. Servers detect duplicates for a limited
+/// time; a later retry would be applied again, even under a new id. All times come from a clock that keeps
+/// running while the client's machine is suspended.
 #[derive(Clone, Copy, Debug)]
 pub struct Attempts {
-    /// How long servers recognise the request.
+    /// How long servers detect a duplicate of the request.
     recognised: Span,
     /// When the first attempt was sent.
     since: Option<Time>,
 }
 
 impl Attempts {
-    /// A write to a chunk.
+    /// The retry limit for a write to a chunk.
     pub fn of_write() -> Attempts {
         Attempts::within(Span::from_ms(CLIENT_RETRY_MS))
     }
 
-    /// A change of metadata.
+    /// The retry limit for a change of metadata.
     pub fn of_change() -> Attempts {
         Attempts::within(Span::from_ms(CHANGE_RETRY_MS))
     }
 
-    /// A request that changes nothing.
+    /// No limit, for a read-only request.
     pub fn of_question() -> Attempts {
         Attempts::within(Span(u64::MAX))
     }
 
-    /// A request that servers recognise for this time.
+    /// The retry limit for a request whose duplicates servers detect for this long.
     pub fn within(recognised: Span) -> Attempts {
         Attempts { recognised, since: None }
     }
@@ -61,7 +61,7 @@ impl Attempts {
         self.since.is_some()
     }
 
-    /// Whether the servers may not recognise the request any more.
+    /// Whether a retry is unsafe, because the servers may no longer detect it as a duplicate.
     pub fn are_over(&self, now: Time) -> bool {
         let is_old = self.since.is_some_and(|since| now.since(since) >= self.recognised);
         is_old && !Mutant::ChangeRepeated.on()

@@ -9,7 +9,8 @@ use common::limits::PIECE_BYTES_MAX;
 use common::wire::ChunkConfig;
 use std::time::Duration;
 
-/// Least time before another store is asked. The first one may be decoding, and the next would do the same work again.
+/// Minimum delay of a hedged read. The first store may be decoding, and a second store would repeat that
+/// work.
 pub const HEDGE_MIN: Duration = Duration::from_millis(50);
 
 /// The stores of a coded chunk in the order in which they are asked; `None` if the chunk has replicas.
@@ -23,7 +24,7 @@ pub fn order(
     is_silent: impl Fn(StoreId) -> bool,
 ) -> Option<Vec<StoreId>> {
     let code = config.code()?;
-    // After a truncation the strips are longer than this.
+    // Only an estimate: the strips of a truncated chunk are longer.
     let strip_bytes = code.strip_bytes(config.sealed?.try_into().ok()?).max(1);
     let position = (offset + u64::from(len / 2)) / u64::from(strip_bytes);
     let mut others = config.members.clone();

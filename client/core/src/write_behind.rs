@@ -6,7 +6,7 @@
 //! - `queue.rs` has the changes that the masters do not know yet, in the order in which programs made them.
 //!
 //! The caller makes a change at the masters itself if the answer here is `Local::NotHere`. Before that, it waits until
-//! nothing is pending for the inodes that the change concerns (`pending`).
+//! nothing is pending for the inodes that the change affects (`is_pending`).
 
 mod changes;
 mod queue;
@@ -35,35 +35,33 @@ const RETURNED_WITHIN: Span = Span::from_ms(DELEGATION_RETURN_MS * (100 - DRIFT_
 /// The result of an operation in directories that are delegated to this mount.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Local<T> {
-    /// It was carried out here.
+    /// The operation was applied locally.
     Done(T),
-    /// It is refused, as the masters would.
+    /// The operation is refused, with the code that the masters would return.
     Refused(Code),
-    /// Only the masters can carry it out.
+    /// The operation must be sent to the masters.
     NotHere,
 }
 
 /// The result of looking up a name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Found {
-    /// An inode with these attributes.
     Attr(Attr),
-    /// Nothing.
     Absent,
-    /// This inode. The masters know its attributes.
+    /// The name exists, but the attributes must be fetched from the masters.
     Inode(FileId),
     /// The masters have to look the name up.
     Unknown,
 }
 
-/// What follows if the bytes of a closed file were not sent.
+/// The consequence of a failure to flush the data of a closed file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AfterFailure {
-    /// The mount sends them again.
+    /// The mount retries the flush.
     SendAgain,
     /// The file is lost, although its program has seen no error, and all later changes with it.
     Lost,
-    /// Nothing: the file was removed before the masters have heard of it.
+    /// No consequence: the file was removed before its creation reached the masters.
     Nothing,
 }
 
@@ -72,18 +70,13 @@ pub enum AfterFailure {
 pub struct AttrChange {
     /// Permission bits.
     pub mode: Option<u32>,
-    /// Owner.
     pub uid: Option<u32>,
-    /// Group.
     pub gid: Option<u32>,
-    /// Time of the last access.
     pub atime: SetTime,
-    /// Time of the last modification.
     pub mtime: SetTime,
 }
 
 impl AttrChange {
-    /// Whether nothing changes.
     pub fn is_nothing(&self) -> bool {
         let AttrChange { mode, uid, gid, atime, mtime } = self;
         mode.is_none() && uid.is_none() && gid.is_none() && (*atime, *mtime) == (SetTime::Keep, SetTime::Keep)
@@ -99,7 +92,6 @@ impl Default for AttrChange {
 /// A file that the masters have reserved, with a first chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReservedFile {
-    /// The file.
     pub file: FileId,
     /// Size at which a chunk is full, in bytes.
     pub chunk_bytes: u64,
@@ -112,7 +104,7 @@ pub struct WriteBehind {
     queue: Queue,
     /// Reserved inode numbers: the next one, and the end of the range.
     numbers: VecDeque<(u64, u64)>,
-    /// Until then no other client can change the delegated directories.
+    /// No other client can change the delegated directories before this time.
     valid_until: Time,
     /// How often all delegations were lost.
     losses: u64,
@@ -121,9 +113,8 @@ pub struct WriteBehind {
 impl WriteBehind {
     // --- delegations -------------------------------------------------------------------------
 
-    /// The masters have answered a request of the holder that was sent at this time. That does not count
-    /// while the holder keeps a directory that another client has needed for very long: the masters may end
-    /// its delegations at any moment.
+    /// Renews the delegations, after the masters have answered a request sent at `sent`. Has no effect while
+    /// a recalled directory is overdue: the masters may then revoke all delegations at any moment.
     pub fn renewed(&mut self, sent: Time) {
         let is_late = self.tables.wanted_since().is_some_and(|since| sent.since(since) >= RETURNED_WITHIN);
         if is_late {
@@ -138,15 +129,16 @@ impl WriteBehind {
         now < self.valid_until
     }
 
-    /// Whether the delegation of a directory may be requested now: not while the masters lack changes there, because it
-    /// may be removed here. After the answer, `add_directory` or `end_request`
-    /// has to follow: until then, a recall of the directory waits.
+    /// Begins to request the delegation of a directory. Returns `false` if that is not allowed now, for
+    /// example while the directory has unsent changes, which may include its removal. After the reply, call
+    /// `add_directory` or `end_request`: until then, a recall of the directory waits.
     pub fn begin_request(&mut self, directory: FileId, now: Time) -> bool {
         let is_pending = self.is_pending(directory) && !Mutant::RemovedRequested.on();
         self.is_valid(now) && !is_pending && self.tables.begin_request(directory)
     }
 
-    /// Directories in these delegated ones that are not delegated, and not too large to request them early.
+    /// The subdirectories of these delegated directories that are small enough to request their delegation in
+    /// advance.
     pub fn directories_below(&self, directories: &[FileId]) -> Vec<FileId> {
         self.tables.directories_below(directories)
     }
@@ -163,7 +155,7 @@ impl WriteBehind {
         self.add_directory_under(None, attr, policy, entries, now);
     }
 
-    /// The same with the nearest quota.
+    /// Like `add_directory`. `quota` is the nearest enclosing directory with a quota.
     pub fn add_directory_under(
         &mut self,
         quota: Option<FileId>,
@@ -175,7 +167,7 @@ impl WriteBehind {
         self.tables.add_directory(attr, (policy, quota), entries, now);
     }
 
-    /// Whether changes in a directory can be made here. That also counts as a use of the directory.
+    /// Whether this mount holds a usable delegation of the directory. Also marks the directory as used.
     pub fn holds(&mut self, directory: FileId, now: Time) -> bool {
         self.is_valid(now) && self.tables.usable(directory, now).is_some()
     }
@@ -185,7 +177,7 @@ impl WriteBehind {
         self.tables.directory(directory).map(|known| known.policy.clone())
     }
 
-    /// Other clients need directories. Those that no program has used for a while are returned, too.
+    /// Marks the recalled directories for return, along with all that no program has used for a while.
     pub fn recalled(&mut self, recalls: &DirectoryRecalls, now: Time) {
         self.tables.recalled(recalls, now);
     }
@@ -206,18 +198,18 @@ impl WriteBehind {
         self.tables.returning().next().is_some()
     }
 
-    /// If this mount knows very many names: returns directories that no program has used for a while, and then the
-    /// largest one that is in use.
+    /// Bounds memory if the tables are very large: marks idle directories for return, and then the largest
+    /// directory in use.
     pub fn trim(&mut self, now: Time) {
         self.tables.trim(now);
     }
 
-    /// Directories were returned.
+    /// Forgets directories whose delegation was returned to the masters.
     pub fn returned(&mut self, directories: &[FileId]) {
         directories.iter().for_each(|directory| self.tables.remove_directory(*directory));
     }
 
-    /// All delegations are lost. Returns whether changes are lost with them.
+    /// Discards all state after the delegations were lost. Returns whether unsent changes are lost with them.
     pub fn lose(&mut self) -> bool {
         let has_lost = !self.queue.is_empty();
         *self = WriteBehind { losses: self.losses + 1, ..WriteBehind::default() };
@@ -231,12 +223,10 @@ impl WriteBehind {
 
     // --- reserved inodes -----------------------------------------------------------------------
 
-    /// Adds reserved inode numbers.
     pub fn add_numbers(&mut self, first: FileId, count: u32) {
         self.numbers.push_back((first.0, first.0 + u64::from(count)));
     }
 
-    /// How many reserved inode numbers are left.
     pub fn numbers_left(&self) -> u64 {
         self.numbers.iter().map(|(next, end)| end - next).sum()
     }
@@ -253,7 +243,6 @@ impl WriteBehind {
 
     // --- reads -----------------------------------------------------------------------------------
 
-    /// Looks up a name.
     pub fn look_up(&mut self, directory: FileId, name: &[u8], now: Time) -> Found {
         if !self.holds(directory, now) {
             return Found::Unknown;
@@ -265,14 +254,14 @@ impl WriteBehind {
         }
     }
 
-    /// The directory to which a name in a delegated directory leads. It can be out of date.
+    /// Looks up a subdirectory of a delegated directory. The result can be stale.
     pub fn subdirectory(&self, directory: FileId, name: &[u8]) -> Option<FileId> {
         let tables::Entry::Leads(inode) = self.tables.entry(directory, name) else { return None };
         self.tables.node(inode).is_some_and(|node| node.attr.kind == FileKind::Directory).then_some(inode)
     }
 
     /// Up to `limit` entries of a directory, after this name, and whether more follow: `None` if only the masters can list
-    /// them. `exact` also demands that no other client can have changed the attributes.
+    /// them. `needs_current_attrs` also demands that no other client can have changed the attributes.
     pub fn list(
         &mut self,
         directory: FileId,
@@ -333,12 +322,13 @@ impl WriteBehind {
         self.queue.is_pending(inode)
     }
 
-    /// Whether the masters do not know yet that a file exists. With `has_chunk`, it can be written to all the same.
+    /// Whether the creation of an inode has not reached the masters yet. A file with a reserved chunk is
+    /// writable all the same.
     pub fn is_uncreated(&self, inode: FileId) -> bool {
         self.queue.is_uncreated(inode)
     }
 
-    /// The nearest inode above this one, or itself, that the masters know.
+    /// The nearest ancestor that the masters know, or the inode itself if they know it.
     pub fn known_above(&self, inode: FileId) -> FileId {
         self.above(inode).find(|at| !self.is_uncreated(*at)).unwrap_or(FileId::ROOT)
     }
@@ -352,18 +342,19 @@ impl WriteBehind {
 
     // --- changes that the masters have carried out --------------------------------------------------
 
-    /// A name will be changed at the masters by this mount, or was: from now on only they can look it up or change it.
-    /// Call this before the pending changes are sent, and again after the change.
+    /// Leaves all further lookups and changes of a name to the masters, because this mount changes it there.
+    /// Call this before the pending changes are flushed, and again after the change.
     pub fn forget_name(&mut self, directory: FileId, name: &[u8]) {
         self.tables.forget_name(directory, name);
     }
 
-    /// Attributes of an inode were changed at the masters, by this mount, or will be.
+    /// Marks the local attributes of an inode as stale, because this mount changes them at the masters.
     pub fn forget_attr(&mut self, inode: FileId) {
         self.tables.forget_attr(inode);
     }
 
-    /// An inode has got another name at the masters. They make all further changes of its names.
+    /// Records a hard link that was created at the masters, which handle all further changes of the inode's
+    /// names.
     pub fn linked(&mut self, inode: FileId) {
         self.tables.linked(inode);
     }
@@ -375,14 +366,14 @@ impl WriteBehind {
         self.queue.lacks_chunk(file)
     }
 
-    /// Whether the masters must have the changes of a file before a program writes to it up to `end`. A new file may have
-    /// no chunk, or grow beyond what quotas have room for, as a sparse one can with one write. For any other file, a delayed
-    /// time would replace the one of this write, which is reported apart from the changes.
+    /// Whether a file's queued changes must be flushed before a program writes to it up to `end`. A new file
+    /// may have no chunk, or outgrow what quotas allow for, as a sparse file can with one write. For any
+    /// other file, a queued timestamp would overwrite that of this write, which is reported separately.
     pub fn must_send_before_write(&self, file: FileId, end: u64) -> bool {
         if self.has_unsent_name(file) { end > UNSENT_BYTES_MAX } else { self.is_pending(file) }
     }
 
-    /// Whether the masters do not know a new file with a chunk yet, and get its name later.
+    /// Whether a new file has a reserved chunk, and the change that names the file is still queued.
     pub fn has_unsent_name(&self, file: FileId) -> bool {
         self.queue.has_unsent_name(file)
     }
@@ -397,8 +388,8 @@ impl WriteBehind {
         self.queue.awaits_bytes(file)
     }
 
-    /// The bytes of a closed file were not sent. With `is_refused`, no store will take them; otherwise, the
-    /// outcome is unknown.
+    /// Handles a failed flush of a closed file. With `is_refused`, no store will accept the data; otherwise,
+    /// the outcome is unknown.
     pub fn failed(&mut self, file: FileId, is_refused: bool) -> AfterFailure {
         match self.queue.awaits_bytes(file) {
             // Nobody else knows the file, so nobody can have written to it since.
@@ -416,8 +407,9 @@ impl WriteBehind {
         self.queue.has_unsent_name(file) && self.queue.has_open_bytes(file)
     }
 
-    /// A program has closed a new file. Returns whether the mount may send its bytes later: if the masters do not know
-    /// the file yet. Then the caller sends them now, and calls `durable`.
+    /// Handles the `close` of a file. Returns whether `close` may return before the data is flushed, which
+    /// holds if the masters do not know the file yet. The caller then flushes in the background, and calls
+    /// `durable`.
     pub fn closes_later(&mut self, file: FileId) -> bool {
         let may = self.queue.has_unsent_name(file);
         // Nothing waits for the bytes of a removed file.
@@ -440,7 +432,7 @@ impl WriteBehind {
         self.queue.lacks_chunk(file)
     }
 
-    /// A handle is gone through which a program could write to a file.
+    /// Records that a writable handle of a file was released.
     pub fn writer_released(&mut self, file: FileId) {
         self.queue.count_writer(file, -1);
     }
@@ -450,12 +442,13 @@ impl WriteBehind {
         if !self.queue.has_unsent_name(file) {
             return self.tables.forget_attr(file);
         }
-        // It may have closed another descriptor of the file before.
+        // The program may have closed another descriptor of the file earlier.
         self.queue.set_bytes(file, Bytes::Open);
         let time_ns = self.time(now_ns, &[file]);
         let Some(node) = self.tables.node_mut(file) else { return };
         node.attr.length = node.attr.length.max(end);
-        // Without a chunk, programs would look for holes before they copy the file.
+        // If the file reported no chunk, programs would take it for sparse, and search for holes before
+        // copying it.
         node.attr.count = node.attr.count.max(1);
         (node.attr.mtime_ns, node.attr.ctime_ns) = (time_ns, time_ns);
         self.queue.written(file, end, time_ns);
@@ -469,7 +462,7 @@ impl WriteBehind {
 
     // --- batches ---------------------------------------------------------------------------------------
 
-    /// The number of the last change. It counts all changes of this mount.
+    /// The sequence number of this mount's latest change.
     pub fn last_change(&self) -> u64 {
         self.queue.last()
     }
@@ -489,7 +482,8 @@ impl WriteBehind {
         self.queue.is_full(now)
     }
 
-    /// The next batch, if one is due. With `urgent`, somebody waits for it. It stays the same until `answered`.
+    /// The next batch, if one is due. `urgent` means that a caller waits for the flush. Returns the same
+    /// batch until `answered` is called.
     pub fn next_batch(&mut self, urgent: bool, now: Time) -> Option<(u64, Vec<Change>)> {
         self.queue.next_batch(urgent, now)
     }
@@ -498,7 +492,7 @@ impl WriteBehind {
     pub fn answered(&mut self) -> Vec<Named> {
         let named = self.queue.answered();
         for file in named.iter().filter(|file| file.is_open) {
-            // From now on its length and time are reported as those of other files.
+            // From now on the file's length and time are reported like those of any other file.
             self.tables.forget_attr(file.file);
         }
         named

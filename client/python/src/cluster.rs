@@ -22,7 +22,7 @@ use tokio::sync::OnceCell;
 /// Number of ranges that `read_ranges` reads at the same time.
 const RANGES_AT_ONCE: usize = 32;
 const DIRECTORY_MODE: u32 = 0o755;
-/// Longer time limits are cut to this, so that no deadline overflows.
+/// Longer timeouts are capped at this, so that no deadline overflows.
 const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// The attributes of a path.

@@ -15,7 +15,7 @@ use std::os::unix::ffi::OsStrExt;
 
 /// How much of a write is copied out of Python's memory at a time.
 const STEP_BYTES: usize = 8 * WRITE_BYTES_MAX;
-/// The mode of new files. The masters give it to all that is put.
+/// The mode of new files, which is also the mode that the masters give to every object.
 const FILE_MODE: u32 = 0o644;
 
 /// A path as a key of a bucket.
@@ -43,11 +43,11 @@ impl Place {
         Refusal::new(code, String::from_utf8_lossy(&self.path)).into()
     }
 
-    /// Why the path is no object.
+    /// Finds out why the path cannot be opened as an object, for a precise error.
     async fn why_no_object(&self) -> Error {
         match self.bucket.client().lookup(&self.path).await.map(|attr| attr.kind) {
             Ok(FileKind::Directory) => self.refusal(Code::IsADirectory),
-            // It has come in the meantime.
+            // The file was created after the failed open.
             Ok(FileKind::File) => self.refusal(Code::NotFound),
             Ok(_) => Refusal::new(Code::BadArgument, "it is a symbolic link or a special file").into(),
             Err(error) => error,
@@ -62,7 +62,7 @@ impl Place {
         }
     }
 
-    /// Begins new contents. Fails now if they could not be stored later.
+    /// Starts a draft of the file's new contents. Fails early if the draft could not be committed later.
     pub async fn create(self, mode: Mode) -> Result<Draft> {
         let present = self.bucket.stat_to_write(&self.key).await?;
         let (mut writer, mut put) = (self.bucket.writer(&self.key), Put::default());
@@ -73,7 +73,7 @@ impl Place {
             (Mode::Replace, _) => {}
             (Mode::Exclusive | Mode::Append, None) => put.condition = Condition::Absent,
             (Mode::Exclusive, Some(_)) => return Err(self.refusal(Code::Exists)),
-            // Only a put has a condition, and it keeps no mode.
+            // An append needs a conditional put, and a put resets the file's mode.
             (Mode::Append, Some(object)) if is_private(&object.attr) => {
                 let why =
                     "an append would let all users read this file; read it, and write it with mode \"wb\"";
@@ -89,7 +89,7 @@ impl Place {
     }
 
     /// Puts a new file, or replaces the contents of the present one, which keeps its owner and mode. The
-    /// masters decide which, since the file can come or get another mode at any time.
+    /// masters decide which, since the file can be created or get another mode at any time.
     async fn replace(&self, data: &Staged, put: Put) -> Result<()> {
         let put = Put { condition: Condition::Absent, ..put };
         match self.bucket.put(&self.key, Content::Staged(data), put).await {
@@ -161,12 +161,12 @@ impl Reader {
     }
 }
 
-/// What happens to a file that has the name already.
+/// What a write does if the file exists already.
 #[derive(Clone, Copy)]
 pub enum Mode {
     Replace,
     Exclusive,
-    /// Its data is the beginning of the new contents, which are refused if it changes in the meantime.
+    /// The new contents begin with the existing data. The commit fails if the file changes in the meantime.
     Append,
 }
 

@@ -16,10 +16,10 @@ const THREADS_MAX: usize = 4;
 /// How often a waiting caller lets Python handle signals, such as Ctrl-C.
 const SIGNALS_EVERY: Duration = Duration::from_millis(100);
 
-/// The threads of one process for one cluster.
+/// The tokio runtime that one process uses for one cluster.
 pub struct Session {
     pid: u32,
-    /// `None` only while this is dropped.
+    /// `None` only while the session is being dropped.
     runtime: Option<Runtime>,
 }
 

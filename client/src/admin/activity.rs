@@ -1,4 +1,4 @@
-//! What has happened in a cluster, and who uses it now.
+//! Queries the cluster's event log and the load of its clients.
 
 use crate::masters::unpack;
 use crate::support::error::{if_supported, needs_upgrade};
@@ -18,7 +18,7 @@ impl Client {
         unpack!(reply.ok_or_else(|| needs_upgrade(why))?, Events, "events")
     }
 
-    /// The clients that are connected to the leader, the busiest first. `None` if that is of an earlier build.
+    /// The clients that are connected to the leader, the busiest first. `None` if the leader is of an earlier build.
     ///
     /// # Errors
     /// This client is no administrator.

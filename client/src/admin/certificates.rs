@@ -15,7 +15,7 @@ use std::time::Duration;
 /// Time limit for connecting to a master, and for its answer.
 const DIAL_LIMIT: Duration = Duration::from_secs(1);
 
-/// An answer has room for this many paths of the usual lengths.
+/// How many paths of typical length fit into one reply.
 const PATHS_AT_A_TIME: usize = 256;
 
 /// Who can use a cluster.
@@ -23,7 +23,7 @@ const PATHS_AT_A_TIME: usize = 256;
 pub enum Security {
     /// Everybody who reaches the ports.
     Open,
-    /// The same, but members have certificates already.
+    /// Everybody who reaches the ports, although members have certificates already.
     Permissive,
     /// Members with a certificate only.
     Closed,
@@ -46,14 +46,15 @@ impl Client {
     ) -> Result<(Principal, ClientFile)> {
         let masters = self.masters_with_certificates().await?;
         let key = public_key(secret).map_err(|error| Refusal::new(Code::BadArgument, error))?;
-        // Earlier builds know all roles but these two.
+        // Masters of earlier builds know all roles except history keepers and gateways.
         let why = match role {
             Role::HistoryKeeper { .. } => {
                 "the masters do not know clients that keep history yet: upgrade them"
             }
             _ => NO_S3_KEYS,
         };
-        // The masters give a key that they know already the same certificate, so the request can be repeated.
+        // The request is idempotent: for a key that they already know, the masters return the same
+        // certificate.
         let request = AccessRequest::Admit { applicant: Applicant { key, role, name: name.into() } };
         let reply = if_supported(self.ask(MasterRequest::Access(request)).await)?
             .ok_or_else(|| needs_upgrade(why))?;
@@ -83,12 +84,12 @@ impl Client {
         match if_supported(self.ask(MasterRequest::Access(AccessRequest::HistoryKeepers)).await)? {
             Some(MasterReply::Access(AccessReply::HistoryKeepers(clients))) => Ok(clients),
             Some(_) => Err(Error::Unexpected("list clients that keep history")),
-            // Masters of an earlier build have none.
+            // Masters of an earlier build have no history keepers.
             None => Ok(vec![]),
         }
     }
 
-    /// For administrators: the present paths of directories to which members are limited. Masters of an earlier build tell none.
+    /// For administrators: the present paths of directories to which members are limited. Masters of an earlier build return no paths.
     pub async fn paths_of_directories(&self, directories: &[FileId]) -> Result<BTreeMap<FileId, Vec<u8>>> {
         let mut paths = BTreeMap::new();
         for directories in directories.chunks(PATHS_AT_A_TIME) {
@@ -106,8 +107,8 @@ impl Client {
         self.ask_about_access(AccessRequest::Remove { who }).await.map(drop)
     }
 
-    /// Makes a new authority. All members get certificates of it by themselves; those of the earlier authority are
-    /// accepted until `finish_rotation`.
+    /// Creates a new certificate authority. All members renew their certificates automatically; certificates
+    /// of the old authority are accepted until `finish_rotation`.
     pub async fn rotate_authority(&self) -> Result<()> {
         self.ask_about_access(AccessRequest::Rotate).await.map(drop)
     }
@@ -134,7 +135,7 @@ impl Client {
     pub async fn security(&self) -> Result<Security> {
         let status = self.status().await?;
         if !self.has_certificate() {
-            // This client is served, so everybody is.
+            // The masters serve this client without a certificate, so they serve everybody.
             return Ok(Security::Open);
         }
         let unknown = |last: String| Error::Unknown {
@@ -162,7 +163,7 @@ impl Client {
         self.ask_about_access(AccessRequest::SetSecurity { required }).await.map(drop)
     }
 
-    /// Who is connected to the leading master without a certificate.
+    /// The callers that are connected to the leader without a certificate.
     pub async fn callers_without_certificate(&self) -> Result<Vec<PlainCaller>> {
         match self.ask_about_access(AccessRequest::PlainCallers).await? {
             MasterReply::Access(AccessReply::PlainCallers(callers)) => Ok(callers),
@@ -174,7 +175,8 @@ impl Client {
     /// a master. The masters learn only the hash of its secret.
     pub async fn make_join_token(&self, masters: bool) -> Result<String> {
         let addrs = self.masters_with_certificates().await?;
-        // A master keeps its own file up to date. After a restore, it cannot get another certificate for a while.
+        // A master keeps its credential file up to date, so use the authorities in it. After a restore, a
+        // master's request for a certificate would fail for a while.
         let authorities = match self.inner.config.credentials.get() {
             Some(own) if matches!(own.principal(), Some(Principal::Master(_))) => own.authorities().to_vec(),
             _ => self.trusted_authorities().await?,
@@ -194,8 +196,8 @@ impl Client {
         self.ask(MasterRequest::Access(request)).await
     }
 
-    /// The addresses of all masters, the leader's first, if they can have certificates. Masters of an earlier
-    /// build cannot decode these requests.
+    /// The addresses of all masters, the leader's first. Fails unless all masters support certificates, since
+    /// earlier builds cannot decode these requests.
     async fn masters_with_certificates(&self) -> Result<Vec<String>> {
         let status = self.status().await?;
         if !status.has(Feature::Certificates) {
@@ -221,7 +223,8 @@ impl Client {
     }
 }
 
-/// The addresses of all masters. The first one must answer, since a join token has no other: it is the leader's.
+/// The addresses of all masters, the leader's first: a join token contains only the first address, so that
+/// master must be up.
 fn addresses(mut status: Status) -> Vec<String> {
     status.masters.sort_by_key(|(id, ..)| Some(*id) != status.leader);
     status.masters.into_iter().map(|(_, addr, _)| addr).collect()

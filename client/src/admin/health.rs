@@ -8,9 +8,9 @@ use common::{Code, Feature, no_leader};
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-/// How long the leader has to answer: an election, and the time until it has heard from the stores.
+/// How long to wait for the leader's report: enough for an election and the first heartbeats of the stores.
 const LEADER_WITHIN: Duration = Duration::from_millis(6500);
-/// After this time without its answer, all masters are asked whether they are there.
+/// If the leader has not replied after this time, each master is queried to see whether a quorum is up.
 const LEADER_SOON: Duration = Duration::from_millis(1500);
 
 impl Client {
@@ -43,7 +43,7 @@ impl Client {
         let answer = match self.within(LEADER_SOON, &mut asked).await {
             Some(answer) => answer,
             None => {
-                // A majority elects a leader. Without one, waiting is in vain.
+                // Without a quorum no leader can be elected, so there is no point in waiting.
                 let answers = self.statuses().await;
                 if !no_leader::has_majority(&answers) {
                     return Ok(without_leader(answers));

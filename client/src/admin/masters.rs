@@ -48,7 +48,7 @@ impl Client {
         self.list_slow_requests(addr).await.ok()
     }
 
-    /// The same, with the reason if there is no answer.
+    /// Like [`Self::slow_requests_of`], but returns the reason for a failure.
     pub async fn list_slow_requests(&self, addr: &str) -> Result<Vec<SlowRequest>> {
         let (began, request) = (Instant::now(), MasterRequest::SlowRequests);
         let late = |last: String| {

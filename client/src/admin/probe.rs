@@ -1,4 +1,4 @@
-//! Checks the way to a store with a frame of the maximum size. On a network where machines or switches differ in
+//! Probes the network path to a store with a frame of the maximum size. On a network where machines or switches differ in
 //! their MTU, small messages pass and data does not.
 
 use crate::Client;
@@ -11,13 +11,13 @@ use common::{ChunkHandle, RequestId, StoreId};
 use common_net::NetError;
 use std::time::Duration;
 
-/// Time limit for the answer. Data that was lost once arrives within it.
+/// Timeout for the reply, long enough for a retransmission.
 const LIMIT: Duration = Duration::from_secs(5);
 
 /// How far a frame of `PIECE_BYTES_MAX` got.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Probe {
-    /// The store has received it.
+    /// The store has received the frame.
     Arrived,
     /// The store has accepted the connection, but has not answered the frame. The text is the error.
     Lost(String),
@@ -43,7 +43,7 @@ impl Client {
             piece: Piece::of(&data),
         };
         match conn.call::<_, ClientChunkReply>(&message, 0, vec![data], LIMIT).await {
-            // A refusal is an answer, too.
+            // A refusal also proves that the frame arrived.
             Ok(_) | Err(NetError::Refused { .. }) => Probe::Arrived,
             Err(error) => Probe::Lost(error.to_string()),
         }

@@ -9,7 +9,7 @@ use common::wire::access::{AccessReply, AccessRequest};
 use common::wire::client_master::{MasterReply, MasterRequest};
 use common::wire::s3_keys::{NewS3Key, S3KeyItem};
 
-/// For masters that know neither S3 keys nor gateways.
+/// The error message for masters that support neither S3 keys nor gateways.
 pub(super) const NO_S3_KEYS: &str = "the masters do not know S3 keys and gateways yet: upgrade them";
 
 impl Client {
@@ -26,7 +26,7 @@ impl Client {
             .ok_or_else(|| needs_upgrade(NO_S3_KEYS))
     }
 
-    /// Adds an S3 key, as an administrator. `remove_member` ends it.
+    /// Adds an S3 key, as an administrator. `remove_member` revokes it.
     pub async fn add_s3_key(&self, key: NewS3Key) -> Result<ClientNumber> {
         key.check()?;
         match self.ask_about_s3(AccessRequest::AddS3Key(key)).await? {
@@ -63,7 +63,7 @@ impl Client {
         }
     }
 
-    /// The answer; `None` from masters of an earlier build, which cannot decode the request.
+    /// Sends a request about S3 keys. Returns `None` if the masters are too old to decode it.
     async fn ask_about_s3(&self, request: AccessRequest) -> Result<Option<AccessReply>> {
         let reply = if_supported(self.ask(MasterRequest::Access(request)).await)?;
         reply.map(|reply| unpack!(reply, Access, "ask about S3 keys")).transpose()

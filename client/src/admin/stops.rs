@@ -9,7 +9,8 @@ use common::{Code, Principal, Refusal, ServerId};
 use std::time::Duration;
 
 impl Client {
-    /// Asks whether the cluster can spare a master or chunkserver, and carries the wish out as far as the verdict allows.
+    /// Checks whether the cluster can spare a master or chunkserver, and begins or ends its maintenance as
+    /// `wish` says, if the verdict allows that.
     pub async fn plan_stop(&self, who: Principal, wish: StopWish) -> Result<StopVerdict> {
         let verdicts =
             match (if_supported(self.ask(MasterRequest::Stop { who: Some(who), wish }).await)?, who) {
@@ -43,8 +44,8 @@ impl Client {
         Ok(self.maintained().await?.into_iter().map(verdict).collect())
     }
 
-    /// Masters of earlier builds judge only servers that are in maintenance. So one is announced, and taken back unless it is
-    /// to stay.
+    /// Emulates `plan_stop` for old masters, which assess only servers in maintenance: announces a
+    /// maintenance, reads the verdict, and then sets the maintenance time that was really wanted.
     async fn plan_stop_as_released(&self, server: ServerId, wish: StopWish) -> Result<Vec<StopVerdict>> {
         let before =
             self.maintained().await?.iter().find(|item| item.server == server).map_or(0, |item| item.left_ms);

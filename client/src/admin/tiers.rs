@@ -35,7 +35,7 @@ impl Client {
         while let Some((directory, after)) = directories.pop() {
             let (entries, has_more) =
                 match self.list_page(&inode_path(directory), &after, LIST_PAGE_MAX).await {
-                    // It was deleted meanwhile.
+                    // The directory was deleted meanwhile.
                     Err(error) if error.code() == Some(Code::NoSuchFileId) => continue,
                     page => page?,
                 };

@@ -20,14 +20,15 @@ pub(crate) enum Class {
     Bulk,
 }
 
-/// How long a store is avoided for sending data along a chain in which some store did not answer.
+/// How long writes bypass a store after a forwarding chain with that store has timed out.
 const SUSPECTED_FOR: Duration = Duration::from_secs(3);
-/// If nothing has come on a connection for this time, although requests are waiting, the next request needs a new one. So
-/// a busy store costs only a connection, and one that cannot be reached is noticed.
+/// A connection with outstanding requests that receives nothing for this long is replaced at the next
+/// request. So a busy store costs only a reconnect, and an unreachable store is detected.
 const SILENT_AFTER: Duration = Duration::from_millis(500);
-/// Pause before a silent store is asked again: the first, and the maximum.
+/// Bounds of the exponential backoff between attempts to reconnect to an unresponsive store.
 const AGAIN: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
-/// The same if the masters still name the store, or no other one has the data.
+/// Pause between reconnects if the unresponsive store is needed: the masters still name it as primary, or no
+/// other replica replies.
 const SOON: Duration = Duration::from_millis(100);
 
 /// If a store cannot be reached, the masters are asked for its address this often.
@@ -47,15 +48,15 @@ struct KnownStore {
     server: ServerId,
 }
 
-/// A store that does not answer at its address. All requests are refused at once, so that callers use other replicas, or
-/// ask the masters for another primary. No request waits while the store is asked again.
+/// The reconnect state of an unresponsive store. Requests to the store fail fast, so that callers use other
+/// replicas or get another primary from the masters. Reconnects run in the background.
 struct Silence {
     addr: String,
     since: Instant,
-    /// When it was last asked, and whether that has not ended yet.
+    /// When the last reconnect began.
     asked: Instant,
     is_asked: bool,
-    /// How long to wait after that.
+    /// The backoff before the next reconnect.
     pause: Duration,
 }
 
@@ -100,7 +101,7 @@ impl Conns {
         }
     }
 
-    /// Whether further requests can use a connection. One without TLS is replaced once the client has a certificate.
+    /// Whether further requests can use a connection. A connection without TLS is replaced once the client has a certificate.
     fn is_usable(&self, conn: &Conn, addr: &str) -> bool {
         !conn.is_closed()
             && conn.addr() == addr
@@ -131,8 +132,8 @@ impl Conns {
         self.suspects.lock().expect("never poisoned").insert(store, Instant::now());
     }
 
-    /// Whether a store does not answer, or a chain with it was broken a moment ago. Since nothing is sent to a silent one,
-    /// this asks it again from time to time.
+    /// Whether a store is unresponsive, or was recently part of a broken chain. Also starts a reconnect when
+    /// one is due, since no request is sent to an unresponsive store.
     pub fn is_suspect(&self, cluster: ClusterId, store: StoreId) -> bool {
         if self.silent.lock().expect("never poisoned").contains_key(&store) {
             self.ask_again(cluster, store, None);
@@ -217,7 +218,7 @@ impl Conns {
             Conn::dial_measuring(&addr, &who, Expected::Server(server), DIAL_LIMIT, &self.distances).await;
         let answers_again = conn.as_ref().filter(|conn| self.is_usable(conn, &addr));
         if let (Err(NetError::Timeout { .. }), Some(conn)) = (&dialled, answers_again) {
-            // Its link was only busy.
+            // The old connection works again, so the link was only congested.
             return Ok(conn.clone());
         }
         let lately = self.distances.to(&addr).for_transfer(SILENT_AFTER);
@@ -226,7 +227,8 @@ impl Conns {
             Err(NetError::Refused { refusal, .. }) if refusal.code == Code::NoSuchStore => {
                 self.certificate.renew_soon();
             }
-            // The link may be busy with the other connection.
+            // Mark the store unresponsive only if both connections are quiet: one of them may be saturating
+            // the link.
             Err(NetError::Timeout { .. })
                 if ![Class::Control, Class::Bulk].iter().any(|c| self.is_heard(store, *c, lately)) =>
             {
@@ -250,13 +252,14 @@ impl Conns {
         silent.get(&store).map(|silence| silence.since)
     }
 
-    /// Asks a silent store again soon: the masters still name it, or no other one has answered.
+    /// Reconnects to an unresponsive store without the usual backoff, because no other store can serve the
+    /// request.
     pub fn needs(&self, cluster: ClusterId, store: StoreId) {
         self.ask_again(cluster, store, Some(SOON));
     }
 
-    /// Asks a silent store again if it was last asked before this pause, by default one that grows with each such attempt.
-    /// Nobody waits for that.
+    /// Reconnects to an unresponsive store in the background, if `pause` has passed since the last attempt.
+    /// `None` selects exponential backoff.
     fn ask_again(&self, cluster: ClusterId, store: StoreId, pause: Option<Duration>) {
         let known = self.table.lock().expect("never poisoned").get(&store).cloned();
         let Some(KnownStore { addr, server, .. }) = known else { return };
@@ -353,7 +356,7 @@ mod tests {
         let hangs = TcpListener::from_std(hangs).unwrap();
         assert!(conns.is_suspect(CLUSTER, STORE));
 
-        // It goes on at the same address.
+        // The store resumes at the same address.
         tokio::spawn(serve(hangs, CLUSTER, Arc::new(Hangs)));
         while conns.get(CLUSTER, STORE, Class::Control).await.is_err() {
             conns.needs(CLUSTER, STORE);
@@ -361,7 +364,7 @@ mod tests {
         }
         assert!(!conns.is_suspect(CLUSTER, STORE));
 
-        // It returns with another address.
+        // The store returns with another address.
         let (gone, addr) = listen().await;
         conns.set_table(&store_at(addr));
         conns.get(CLUSTER, STORE, Class::Control).await.map(drop).unwrap_err();

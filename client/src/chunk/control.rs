@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 /// Time limit for asking a replica for the state of a chunk.
 pub(super) const STAT_LIMIT: Duration = Duration::from_millis(1000);
-/// Number of primaries that are informed at the same time.
+/// Number of primaries that are notified of a truncation concurrently.
 const INFORMED_AT_ONCE: usize = 32;
 /// After this time, a primary that cannot be reached knows of the truncation: it has renewed its lease and
 /// learned of it from the masters, or has lost its lease.
@@ -30,15 +30,15 @@ const FORK_LIMIT: Duration = Duration::from_millis(2 * APPLY_TIMEOUT_MS + 500);
 /// The state of a chunk at one of its replicas.
 #[derive(Clone, Debug)]
 pub struct ReplicaView {
-    /// Its store.
+    /// The store that holds the replica.
     pub store: StoreId,
-    /// Length of the data that it knows to be committed, in bytes.
+    /// Length of the data that the replica knows to be committed, in bytes.
     pub length: u64,
-    /// The epoch.
+    /// The epoch of the replica's configuration.
     pub epoch: Epoch,
-    /// Last sequence number that it knows to be committed.
+    /// Last sequence number that the replica knows to be committed.
     pub committed: Serial,
-    /// Last sequence number that is durable there.
+    /// Last sequence number that is durable on the replica.
     pub applied: Serial,
 }
 
@@ -88,13 +88,13 @@ impl ChunkIo {
         state_in(self.call_store((config, store), msg, vec![], STAT_LIMIT).await?, store)
     }
 
-    /// The same for the primary. Also returns the length at which the chunk is sealed, if it is.
+    /// Like `stat_replica`, for the primary. Also returns the sealed length, if the chunk is sealed.
     pub async fn stat_primary(&self, config: &ChunkConfig) -> Attempt<(ReplicaView, Option<u64>)> {
         let msg = ClientChunk::Stat { handle: config.handle };
         let answer = self.call_store((config, config.primary), msg, vec![], STAT_LIMIT).await?;
         let sealed = if let ClientChunkReply::Stat { sealed, .. } = answer { sealed } else { None };
         let view = state_in(answer, config.primary)?;
-        // Otherwise the file was truncated, which only the masters can tell.
+        // If the two lengths differ, the file was truncated, and only the masters know the right length.
         let sealed = sealed.filter(|sealed| *sealed == view.length);
         Ok((view, sealed))
     }
@@ -125,12 +125,12 @@ impl ChunkIo {
         })
     }
 
-    /// The same with one attempt.
+    /// Like `seal`, without retries.
     pub async fn try_seal(&self, config: &ChunkConfig) -> Option<u64> {
         self.seal_or_confirm(config, ClientChunk::Seal { handle: config.handle }).await.ok()
     }
 
-    /// Has the primary of a chunk seal it or confirm a truncation, and returns the chunk's length.
+    /// Sends `Seal` or `Truncated` to the primary of a chunk, and returns the chunk's length.
     async fn seal_or_confirm(&self, config: &ChunkConfig, msg: ClientChunk) -> Attempt<u64> {
         match self.call_store((config, config.primary), msg, vec![], WRITE_LIMIT).await? {
             ClientChunkReply::Sealed { length } => Ok(length),
@@ -178,7 +178,7 @@ impl ChunkIo {
         }
     }
 
-    /// Has the replicas fork a chunk, and returns the length of the fork.
+    /// Forks a chunk on its replicas, and returns the length of the fork.
     pub async fn fork(&self, of: &ChunkConfig, to: ChunkConfig) -> std::result::Result<u64, ForkFailure> {
         let net = |e: common_net::NetError| ForkFailure::Impossible(e.to_string());
         let conn = self.conn(of.primary, Class::Control).await.map_err(net)?;

@@ -29,27 +29,27 @@ use std::sync::{Arc, Mutex, RwLock};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
-/// Number of ranges whose place is remembered; beyond it, the oldest is forgotten. Each takes at most 6 KiB.
+/// Maximum number of cached disk locations; the oldest is evicted first. Each takes at most 6 KiB.
 const LOCATED_RANGES_MAX: usize = 4096;
 /// Number of open segments of a store. Beyond it, all are closed, and opened again when they are read.
 const SEGMENTS_MAX: usize = 1024;
-/// Number of ranges in `LocalStores::marks`. Beyond it, all are forgotten.
+/// Maximum size of `LocalStores::marks`, which is cleared on overflow.
 const MARKS_MAX: usize = 8192;
-/// How long the client does not look again for a store that is not on this host, and for one whose connection
-/// broke.
+/// Pauses before the next attempt to connect locally: to a store that is not on this host, and to a store
+/// whose connection broke.
 const AWAY: Duration = Duration::from_secs(5);
 const BROKEN: Duration = Duration::from_millis(200);
-/// How long the client does not ask again for a range that the store could not locate: the first time, and at most. Small
-/// writes stay in the store's log for long, where nothing can be located.
+/// Bounds of the backoff after a store could not locate a range. Small writes stay in the store's log for a
+/// long time, and data in the log cannot be located.
 const NOT_NOW: Duration = Duration::from_millis(20);
 const NOT_NOW_MAX: Duration = Duration::from_secs(2);
-/// For reads of at least this many bytes, the client asks the store for the place at once. For smaller ones
-/// it does so at the second read.
+/// A read of at least this many bytes requests its disk location from a local store at once. Smaller reads do
+/// so only when the range is read a second time.
 pub const LARGE_BYTES: usize = 64 * 1024;
 /// Time limit for an answer over the socket.
 const ANSWER_LIMIT: Duration = Duration::from_millis(500);
 
-/// Approximate number of ranges for which a store can be asked at the same time.
+/// Number of lock stripes for `Locate` requests, and so roughly their maximum concurrency.
 const TURNS: usize = 64;
 
 const BLOCK: u32 = BLOCK_BYTES as u32;
@@ -76,7 +76,7 @@ impl Default for LocalStores {
 }
 
 enum Neighbour {
-    /// Not on this host, or broken. It is not tried again before this time.
+    /// The store is on another host, or its connection broke. No new attempt is made before this time.
     Away(Instant),
     Here(Arc<LocalStore>),
 }
@@ -85,13 +85,13 @@ enum Neighbour {
 pub(crate) struct LocalStore {
     pub id: StoreId,
     cluster: ClusterId,
-    /// What the client must show to get files, in a cluster with certificates.
+    /// Authorises requests for file descriptors, in a cluster with certificates.
     ticket: Option<FileTicket>,
     validity_table: File,
     /// Connection to the store's process, which closes it when it ends. No data ever arrives.
     life: UnixStream,
     segments: RwLock<HashMap<u32, Arc<File>>>,
-    /// Tells the task that watches the store's process that the store is not used any more.
+    /// Dropping this sender ends the task that watches the store's process.
     _held: oneshot::Sender<()>,
 }
 
@@ -115,7 +115,7 @@ pub(crate) struct LocatedRange {
 enum Mark {
     /// The range was read once.
     Once,
-    /// The store cannot locate the range. It is not asked again before this time, the end of this pause.
+    /// The store could not locate the range. Holds the time of the next attempt, and the current backoff.
     Until(Instant, Duration),
 }
 
@@ -124,7 +124,8 @@ enum Mark {
 pub enum LocalRead {
     /// This many bytes were read.
     Read(usize),
-    /// Not all data is in memory with its file open, and the thread must not wait for that.
+    /// The read would block, because data is not in the page cache or a file is not open, and the caller must
+    /// not block.
     Waits,
     /// The data must be read over the network.
     Not,
@@ -133,17 +134,17 @@ pub enum LocalRead {
 /// What a thread does about data that is not in memory, or whose file is not open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Uncached {
-    /// It waits for the disk and for the store's answer.
+    /// Block on the disk and on the store's reply.
     Wait,
-    /// It leaves the read to another thread, because it has other requests to serve.
+    /// Leave the read to another thread, because this thread has other requests to serve.
     Leave,
 }
 
 /// Why data on this host was not read.
 enum Missed {
-    /// It is not in memory, or its file is not open.
+    /// The data is not in the page cache, or its file is not open.
     Waits,
-    /// It does not match its checksums, or its file cannot be read.
+    /// The data does not match its checksums, or its file cannot be read.
     Bad,
 }
 
@@ -254,7 +255,7 @@ impl LocatedRange {
         from >= self.from && u64::from(from) + len as u64 <= u64::from(self.from) + u64::from(self.len)
     }
 
-    /// Whether the numbers are consistent. They come from another process.
+    /// Validates the offsets and lengths, which come from another process.
     pub fn is_sound(&self) -> bool {
         let end = self.places.iter().try_fold(self.from, |at, place| {
             (place.is_sound() && place.offset >= at).then(|| place.offset + place.len)
@@ -307,7 +308,7 @@ impl LocatedRange {
 }
 
 impl LocalStores {
-    /// Reads a range of a chunk from a store's disk, if its place is known: all of it, or nothing.
+    /// Reads a range of a chunk from a store's disk, if its location is known: all of it, or nothing.
     pub fn read(&self, handle: ChunkHandle, offset: u64, out: &mut [u8], uncached: Uncached) -> LocalRead {
         let (mut at, mut rest) = (offset, out);
         while !rest.is_empty() {
@@ -346,7 +347,7 @@ impl LocalStores {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Whether the place of a range is known. The read may cross a boundary between two located ranges.
+    /// Whether the disk location of a range is known. The read may cross a boundary between two located ranges.
     pub fn knows(&self, handle: ChunkHandle, offset: u64, len: usize) -> bool {
         let Ok(from) = u32::try_from(offset) else { return false };
         let here = (LOCATED_BYTES_MAX - from % LOCATED_BYTES_MAX).min(len as u32) as usize;
@@ -355,7 +356,8 @@ impl LocalStores {
             && (later == 0 || self.knows(handle, offset + here as u64, later))
     }
 
-    /// A lock for this range. Its holder asks the store for the place, and others wait for the answer.
+    /// The lock that lets only one task request the disk location of this range, while other tasks wait for
+    /// the result.
     pub fn turn(&self, handle: ChunkHandle, from: u32) -> &tokio::sync::Mutex<()> {
         &self.turns[(handle.0 as usize + (from / LOCATED_BYTES_MAX) as usize) % TURNS]
     }
@@ -366,7 +368,8 @@ impl LocalStores {
         window.covers(from, len).then(|| window.clone())
     }
 
-    /// The offset from which on a store should be asked for the place of this read; `None` if it should not.
+    /// The offset for a `Locate` request that covers this read, or `None` if no such request should be sent
+    /// now.
     pub fn wants(&self, handle: ChunkHandle, offset: u64, len: usize) -> Option<u32> {
         let from = u32::try_from(offset).ok()?;
         let begin = from - from % LOCATED_BYTES_MAX;
@@ -399,7 +402,7 @@ impl LocalStores {
         marks.insert(range, Mark::Until(Instant::now() + pause, pause));
     }
 
-    /// Remembers the answer of a store.
+    /// Caches a disk location that a store has reported.
     pub fn add(&self, window: LocatedRange) {
         let key = (window.handle, window.from);
         let store = window.store.clone();
@@ -419,7 +422,7 @@ impl LocalStores {
         }
     }
 
-    /// Forgets the places of a chunk that has changed.
+    /// Evicts the cached disk locations of a chunk that has changed.
     fn forget(&self, window: &LocatedRange) {
         let mut windows = self.located.write().expect("never poisoned");
         let of_chunk = windows.by_start.range((window.handle, 0)..=(window.handle, u32::MAX));
@@ -451,7 +454,7 @@ impl LocalStores {
         order.iter().all(away)
     }
 
-    /// The first of these stores that is on this host. It may wait for an answer, and needs a tokio runtime.
+    /// The first of these stores that is on this host. May block, and needs a tokio runtime.
     pub fn neighbour(
         self: &Arc<LocalStores>,
         cluster: ClusterId,
@@ -484,7 +487,7 @@ impl LocalStores {
         self.stores.lock().expect("never poisoned").insert(store, away);
     }
 
-    /// The store, if it is on this host. It may wait for an answer, and needs a tokio runtime.
+    /// The store, if it is on this host. May block, and needs a tokio runtime.
     pub fn store(
         self: &Arc<LocalStores>,
         cluster: ClusterId,

@@ -13,13 +13,16 @@ use futures::future::BoxFuture;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
-/// A program that reads later gets newer data: another one may have written it since, and have said so.
+/// Prefetched data older than this is discarded: another program may have written since, and have signalled
+/// that to the reader.
 const FRESH: Duration = Duration::from_millis(10);
-/// Longest wait for the answer. After that, other replicas are asked.
+/// Timeout for the prefetched data. Afterwards the caller falls back to a normal read, which can use other
+/// replicas.
 const WAIT: Duration = Duration::from_millis(10);
-/// The same on a connection for data. After that, the store is asked again on the other one.
+/// Timeout for the `Stat` on the bulk connection. Afterwards the caller repeats it on the control connection.
 const EARLY_LIMIT: Duration = Duration::from_millis(25);
-/// With this many requests waiting there, it would take too long.
+/// With more outstanding requests than this on the bulk connection, an early read would be too slow, and is
+/// skipped.
 const EARLY_WAITING_MAX: usize = 16;
 
 /// The request for the first bytes of a file.
@@ -31,9 +34,10 @@ pub struct EarlyRead {
 }
 
 impl ChunkIo {
-    /// Asks the primary for the state of a chunk, and right after that for its first bytes. It answers in this order, so the
-    /// bytes contain all writes up to the number in its first answer. `None` if that takes long: the connection is one for
-    /// data, since small requests must not wait behind these bytes.
+    /// Pipelines a `Stat` and a read of the first bytes to a chunk's primary. The primary replies in order,
+    /// so the bytes include all writes up to the sequence number in the first reply. Uses the bulk
+    /// connection, so that small requests do not queue behind the data, and returns `None` if that connection
+    /// is slow.
     pub fn stat_and_read<'a>(
         &'a self,
         config: &'a ChunkConfig,
@@ -66,13 +70,13 @@ impl EarlyRead {
         let ClientChunkReply::Data { pieces } = reply else { return None };
         let parts = verified(&pieces, frame.payload, self.len)?;
         let found: usize = parts.iter().map(Bytes::len).sum();
-        // Without more of them, these bytes would look like the end of the file.
+        // If fewer bytes were prefetched than the caller wants, the short result would look like the end of
+        // the file.
         let is_enough = found >= len as usize || found < self.len as usize;
         is_enough.then(|| first(parts, len as usize))
     }
 }
 
-/// The first `len` bytes.
 fn first(mut parts: Vec<Bytes>, mut len: usize) -> Vec<Bytes> {
     for part in &mut parts {
         part.truncate(len);

@@ -43,7 +43,8 @@ impl ChunkIo {
         LocalRead::Read(len)
     }
 
-    /// Whether the client knows where a range is on the disks of stores on this host. If not, it asks them.
+    /// Whether a range of a file can be read from local disks. Requests missing disk locations from the
+    /// stores.
     pub async fn are_placed(self: &Arc<Self>, layout: &Layout, offset: u64, len: u64) -> bool {
         if layout.snapshot() != 0 || !self.reads_here() {
             return false;
@@ -61,7 +62,7 @@ impl ChunkIo {
         true
     }
 
-    /// Whether the client may read from the disks of stores on this host. Their files contain the data of all, so
+    /// Whether the client may read from the disks of stores on this host. Their files contain the data of all clients, so
     /// stores refuse that to a client that is limited to a directory.
     pub(super) fn reads_here(&self) -> bool {
         self.config.reads_here && !self.masters.capabilities().are_needed()
@@ -91,8 +92,8 @@ impl ChunkIo {
             return false;
         }
         let Some(from) = local.wants(handle, offset, len) else { return false };
-        // Only one task at a time asks for a range, and the others wait for the answer. So it must not be the
-        // caller's: a stream whose reader pauses would keep the turn.
+        // One task locates a range while other tasks wait for its lock. So spawn that task: a stream whose
+        // reader pauses would otherwise keep the lock.
         let (io, config, order) = (self.clone(), config.clone(), order.to_vec());
         let asked = tokio::spawn(async move {
             let local = &io.local;
@@ -135,7 +136,7 @@ impl ChunkIo {
             let (handle, cluster, order) = (config.handle, self.masters.cluster(), order.to_vec());
             let local = self.local.clone();
             let is_secured = self.config.credentials.get().is_some();
-            // The search for the store may have to wait.
+            // Connecting to the store's local socket may block.
             let search = move || match is_secured {
                 true => Some((local.listener(cluster, &order)?, None)),
                 false => local.neighbour(cluster, &order).map(|store| (store.id, Some(store))),
@@ -143,7 +144,7 @@ impl ChunkIo {
             let (id, store) = tokio::task::spawn_blocking(search).await.ok()??;
             let conn = self.conn(id, Class::Control).await.ok()?;
             if is_secured && !conn.is_near() {
-                // Another process has taken the store's name.
+                // The store is remote, so some other process listens under its local socket name.
                 self.local.is_away(id);
                 return None;
             }

@@ -26,7 +26,7 @@ const READ: Patience = Patience { quiet: Duration::from_millis(1000), most: Dura
 /// replica, the client asks no other one before `SLOW_READ` has passed, since that would only make the links
 /// busier.
 const LARGE_READ_BYTES: u32 = INLINE_BYTES_MAX as u32;
-/// See `LARGE_READ_BYTES`.
+/// How long a large read that makes progress goes without a hedged request.
 const SLOW_READ: Duration = Duration::from_millis(1000);
 
 /// Why no store has answered a read.
@@ -42,7 +42,8 @@ impl Default for ReadFailure {
 }
 
 impl ReadFailure {
-    /// The last failure counts, unless a store has said that too few strips are left: that explains the other ones.
+    /// Keeps the latest failure, unless a store has reported too few strips (`Frozen`), which explains all
+    /// other failures.
     fn add(&mut self, (code, why): (Option<Code>, String)) {
         if self.code != Some(Code::Frozen) {
             *self = ReadFailure { code, why };
@@ -140,7 +141,8 @@ impl ChunkIo {
                     return Err(Error::Unreadable { what: config.handle.to_string(), last });
                 }
                 self.retries.fetch_add(1, Ordering::Relaxed);
-                // The other replicas may need the primary's commit point. The masters replace it only if it is gone.
+                // Replicas may be waiting for the primary's commit point, so report the primary as
+                // unresponsive on every second attempt. The masters replace it only if it is really down.
                 let known = config.sealed.take();
                 self.refresh(&mut config, snapshot, tries % 2 == 1, deadline).await?;
                 match config
@@ -149,7 +151,7 @@ impl ChunkIo {
                     .filter(|left| *left < len.into())
                 {
                     None => {}
-                    // The stores drop what a truncation has removed, and it must not pass for a hole.
+                    // The stores discard truncated data, and the missing range must not be read as a hole.
                     Some(_) if snapshot == 0 => {
                         return Err(Refusal::new(
                             Code::BeyondEnd,

@@ -22,13 +22,12 @@ pub(crate) const WRITE_LIMIT: Duration = Duration::from_millis(700);
 /// A transfer along the chain of stores fails if no fragment has passed the chain for this time, in
 /// milliseconds. If writes take long, the limit is longer.
 pub(crate) const PUSH_QUIET_MS: u64 = 700;
-/// Time limit for such a transfer, even if fragments pass the chain.
+/// Overall timeout for a transfer along the chain, even if it makes progress.
 const PUSH_MOST: Duration = Duration::from_secs(10);
-/// From the third unanswered attempt of a write on, its time limit is doubled, at most this often. The links
-/// may be too busy for all who use them.
+/// From the third unanswered attempt of a write on, its time limit is doubled, at most this often. The network may be congested.
 const DOUBLED_MAX: u32 = 3;
 
-/// A write, which is the same in all of its attempts.
+/// The parts of a write that stay the same across retries.
 struct Write<'a> {
     open: OpenRequest<'a>,
     /// Set when nothing more may be sent.
@@ -40,7 +39,7 @@ struct Write<'a> {
     inline: Option<Piece>,
 }
 
-/// Whether a write has the id of the client's other writes.
+/// Whether a write uses the client id that all writes share, or a client id of its own.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Numbering {
     Shared,
@@ -130,8 +129,8 @@ impl ChunkIo {
                 if !is_refused || cancel.load(Ordering::Acquire) {
                     return written;
                 }
-                // The write is fenced, and has had no effect. The watcher cancels what was written under locks. The rest is
-                // sent again.
+                // The write was fenced, and has had no effect. Switch to new ids and retry. The watcher
+                // cancels writes that were made under locks.
                 self.writer.on_fenced(&session);
             }
         })
@@ -147,7 +146,7 @@ impl ChunkIo {
         let mut attempts = Attempts::of_write();
         // An attempt was sent, and it is unknown whether the store has taken it.
         let mut may_be_done = false;
-        // The refusal of the data, after an earlier `Write` got no answer.
+        // Set if a store refuses the pushed data after an earlier `Write` got no reply.
         let mut refused = None;
         let mut silent = 0u32;
         let handle = config.handle;
@@ -324,7 +323,8 @@ impl ChunkIo {
     async fn commit(&self, write: &Write<'_>, config: &ChunkConfig, limit: Duration) -> Attempt<Result<u64>> {
         let (Ticket { request, lowest }, inline) = (write.open.ticket(), write.inline.clone());
         let payload = if inline.is_some() { vec![write.data.clone()] } else { vec![] };
-        // Without it, the primary takes this for a client that does not report overwrites, and waits for the masters.
+        // Without `create`, the primary assumes an old client that does not report overwrites, and waits for
+        // the masters.
         let create = Some(config.clone());
         let (handle, offset, len) = (config.handle, write.offset, write.data.len() as u32);
         let msg = ClientChunk::Write { request, lowest, handle, offset, len, inline, create };

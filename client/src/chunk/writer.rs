@@ -6,7 +6,8 @@ use common::fence::WriterIds;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
-/// Gets new ids before any write uses them. Its result is kept for as long as writes do.
+/// A callback that gets new writer ids before any write uses them. Its result is a guard, kept while writes
+/// use these ids.
 pub(crate) type Watcher = Box<dyn Fn(WriterIds) -> Box<dyn Send + Sync> + Send + Sync>;
 
 pub(crate) struct Writer {
@@ -38,7 +39,8 @@ impl WriteSession {
         &self.requests
     }
 
-    /// Numbers for a write that others need not wait for.
+    /// A request counter under a fresh client id, so that its write does not hold up the window of other
+    /// writes.
     pub fn separate_requests(&self) -> Requests {
         Requests::of(self.ids.id(self.last_number.fetch_add(1, Ordering::Relaxed).wrapping_add(1)))
     }

@@ -9,15 +9,15 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
-/// How long the end of a client waits for tasks that write files, and were told to end.
+/// How long `Client::close` waits for cancelled tasks to drop their `FileWriter`s.
 const WRITERS_END: Duration = Duration::from_millis(300);
-/// How long it waits until data is deleted. The masters delete the rest after an hour.
+/// How long `Client::close` waits for the deletion of failed uploads. The masters delete the rest after an
+/// hour.
 const DELETED_WITHIN: Duration = Duration::from_secs(10);
 
-/// The uploads of a client.
 #[derive(Default)]
 pub(crate) struct Uploads {
-    /// Each writer of a file has a reference.
+    /// Counts the live `FileWriter`s, each of which holds a clone.
     pub writers: Arc<()>,
     /// Whether the masters are known to accept `Mutation::BeginPut`.
     pub can_be_renewed: AtomicBool,
@@ -48,8 +48,7 @@ impl Uploads {
 }
 
 impl Client {
-    /// Deletes the data of an upload in the background, if the file has no name. No request may be under way that can
-    /// give it one.
+    /// Deletes the data of an upload in the background, if the file has no name. No request that could name the file may be in flight.
     pub(crate) fn abandon(&self, file: FileId) {
         let client = self.clone();
         self.inner.uploads.clean_up(async move {

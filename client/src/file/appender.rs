@@ -23,9 +23,9 @@ pub struct Appender {
     reached: u64,
     /// Whether each record is reported to the masters soon. A mount makes its own reports.
     reports: bool,
-    /// That of the last such report.
+    /// The receipt of the last length report.
     receipt: Receipt,
-    /// Whether the masters must drop the metadata of an object before the first record.
+    /// Whether the file has object metadata, which the masters must clear before the first record.
     is_described: bool,
 }
 
@@ -65,7 +65,7 @@ impl Appender {
         self.last.as_ref().map(|chunk| chunk.config.handle)
     }
 
-    /// Whether that chunk has this configuration.
+    /// Whether the last chunk has this configuration.
     pub(crate) fn is_at(&self, config: &ChunkConfig) -> bool {
         self.last.as_ref().is_some_and(|chunk| chunk.config == *config)
     }
@@ -75,7 +75,8 @@ impl Appender {
         if record.is_empty() || record.len() > common::limits::APPEND_BYTES_MAX {
             return Err(Refusal::new(Code::BadArgument, "a record has 1 byte to 1 MiB").into());
         }
-        // More records would change the file without its time, too.
+        // Stop if the masters refused the last report: further records would change the file without updating
+        // its mtime.
         self.receipt.check()?;
         let data = Bytes::copy_from_slice(record);
         loop {

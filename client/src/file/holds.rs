@@ -6,10 +6,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-/// How often the masters are told. When disks are full, they wait for four times as long.
+/// How often holds are renewed. Even when disks are full, the masters keep an unnamed file for four times as
+/// long.
 const HOLD_AGAIN: Duration = Duration::from_secs(5);
 
-/// The files that a client holds.
+/// The files that this client keeps alive even if they have no name.
 #[derive(Default)]
 pub(crate) struct Holds(Mutex<Held>);
 
@@ -20,7 +21,7 @@ struct Held {
     has_task: bool,
 }
 
-/// A file stays until this is dropped.
+/// A guard that keeps the masters from deleting a file without a name.
 pub(crate) struct Hold {
     client: Client,
     file: FileId,
@@ -47,7 +48,7 @@ impl Drop for Hold {
     }
 }
 
-/// Runs until the client is dropped.
+/// Renews all holds periodically, until the client is dropped.
 async fn tell_masters(client: Weak<Inner>) {
     loop {
         tokio::time::sleep(HOLD_AGAIN).await;

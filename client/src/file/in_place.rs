@@ -25,7 +25,8 @@ impl Client {
         while !rest.is_empty() {
             let layout = self.layout(attr.file).await?;
             if at < layout.len() {
-                // A write that finds no space must leave the old data and its description.
+                // Allocate first: a write that finds no space must leave the old data and its object metadata
+                // intact.
                 if add_missing_chunk(self, attr.file, &layout, at..at.saturating_add(rest.len() as u64))
                     .await?
                 {
@@ -38,7 +39,8 @@ impl Client {
                 at = overwrite(self, attr.file, &layout, at, &mut rest).await?;
             } else {
                 at = extend(self, &attr, &layout, at, &mut rest).await?;
-                // Not before, since there may be no space. A content tag has gone with the new chunk.
+                // Clear the object metadata only now, since the write could have failed for lack of space.
+                // Adding the chunk has already removed any content tag.
                 if std::mem::take(&mut has_description) {
                     self.inner.reports.begin_write(attr.file).await?;
                 }
@@ -48,7 +50,7 @@ impl Client {
             // The masters have learned of the added data with its chunks.
             return Ok(());
         }
-        // Otherwise other clients would take their cached data for the current one.
+        // Report the new mtime, so that other clients invalidate their cached data.
         let report = WriteReport { file: attr.file, open: None, mtime_ns: Some(nanos(SystemTime::now())) };
         let receipt = self.inner.reports.queue(report).await;
         self.send_reports().await?;
@@ -70,8 +72,8 @@ impl Client {
     }
 }
 
-/// Adds a chunk that a range lacks, which begins within the file: in a hole, or behind a sealed end. Returns whether
-/// one was missing, so that the caller has to look at the file again.
+/// Allocates one missing chunk for a range that begins within the file: in a hole, or after a sealed last
+/// chunk. Returns whether a chunk was missing, in which case the caller must fetch the layout again.
 async fn add_missing_chunk(
     client: &Client,
     file: FileId,

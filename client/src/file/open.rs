@@ -1,4 +1,4 @@
-//! Files that are open for reading and writing at any offset. Written data is collected, and sent when there
+//! Files that are open for reading and writing at any offset. Written data is buffered, and sent when there
 //! is enough of it. `sync` waits until everything is durable, and returns the errors.
 
 mod extent;
@@ -53,20 +53,20 @@ impl Default for Budget {
 /// and after `sync`.
 pub struct OpenFile(Arc<Shared>);
 
-/// What the timer shares with the user of an open file.
+/// The state of an open file, shared between its user and the flush timer.
 pub struct Shared {
     client: Client,
     file: FileId,
     /// Whether data was written through this object.
     has_bytes: AtomicBool,
-    /// How many `PersistentWrites` there are.
+    /// The number of live `PersistentWrites` guards.
     persistent: Arc<AtomicUsize>,
     /// Set when earlier writes must not be sent (again). Later writes get a new flag.
     cancel: std::sync::Mutex<Arc<AtomicBool>>,
-    /// Tells whether no other client can know the file yet.
+    /// A callback that returns `true` while no other client can know the file.
     is_private: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
     failures: Failures,
-    /// Wakes those who wait for a write in flight while others may use the file.
+    /// Notified when a write ends, for tasks that wait without holding the lock on `state`.
     write_ended: Arc<Notify>,
     state: Mutex<State>,
 }
@@ -84,17 +84,17 @@ struct State {
     version: StateVersion,
     /// The chunks, if they are known.
     layout: Option<Arc<Layout>>,
-    /// `layout` contains all that others had changed by this time.
+    /// `layout` includes all changes that other clients made before this time.
     as_of: Instant,
-    /// Modification and change time that the file had at the masters by then, or before. `None` if they told nothing of
-    /// its data.
+    /// The file's mtime and ctime at the masters, at or before `as_of`. `None` if the times do not identify a
+    /// version of the data.
     times: Option<(i64, i64)>,
     /// Size at which the last chunk is full, in bytes.
     chunk_bytes: u64,
-    /// Collected data that is not being sent yet, and its offset.
+    /// Written data that has not been sent yet. `buffer_offset` is its position in the file.
     gathered: BytesMut,
     at: u64,
-    /// Set when that data must not be sent.
+    /// Set when the buffered data must not be sent.
     gathered_cancel: Arc<AtomicBool>,
     /// Writes in flight, and their ranges.
     in_flight: FuturesUnordered<oneshot::Receiver<WriteOutcome>>,
@@ -102,8 +102,8 @@ struct State {
     window: InFlightLimit,
     /// Time of the last write that was not reported to the masters yet.
     written: Option<SystemTime>,
-    /// Whether the file keeps its time despite that write: the time was set since, or the masters had just
-    /// created or truncated the file.
+    /// Whether the unreported write leaves the mtime unchanged: the mtime was set explicitly since, or the
+    /// masters had just created or truncated the file.
     keeps_time: bool,
     /// When the masters created or truncated the file, unless its time was set since.
     made: Option<Instant>,
@@ -112,14 +112,14 @@ struct State {
     was_described: bool,
     /// Whether data was replaced. The length does not show that, so other clients learn of it only from the masters.
     overwrote: bool,
-    /// When `sync` last found such writes.
+    /// When `sync` last found overwritten data.
     overwrites_synced: Option<Instant>,
     appender: Option<Appender>,
     /// When the timer will send what was written.
     due: Option<timer::Due>,
 }
 
-/// While this exists, writes to a file are sent until a store takes or refuses them, however long that takes.
+/// A guard that makes writes to a file retry until a store accepts or refuses them, however long that takes.
 pub struct PersistentWrites(Arc<AtomicUsize>);
 
 impl Drop for PersistentWrites {
@@ -128,29 +128,29 @@ impl Drop for PersistentWrites {
     }
 }
 
-/// Version of what is known of an open file: the time of the last change here.
+/// Version of the client's state of an open file: the time of its last local change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StateVersion(Option<Instant>);
 
-/// Whether written data could be collected at once.
+/// Whether `OpenFile::try_gather` could buffer the data without waiting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Gathered {
-    /// It was collected.
+    /// The data was buffered.
     Taken,
-    /// It was collected, and there is no space for more: call `send_gathered`.
+    /// The data was buffered, and the buffer is now full: call `send_gathered`.
     Full,
-    /// It was not collected: call `write`.
+    /// The data was not buffered: call `write`.
     Not,
 }
 
 /// What would be lost of an open file if its process ended now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Unsaved {
-    /// Nothing.
+    /// All writes are durable and reported.
     Nothing,
-    /// The time of a write whose data is durable.
+    /// The modification time of a write whose data is durable.
     Time,
-    /// Data.
+    /// Written data, or an error that was not delivered yet.
     Data,
 }
 
@@ -192,14 +192,14 @@ impl OpenFile {
         }))
     }
 
-    /// Sends writes again as new ones if their outcome is unknown. Only for a file that no other client
-    /// knows: otherwise they could replace what others have written since.
+    /// Retries writes with an unknown outcome under new ids, while the returned guard lives. Use this only
+    /// for a file that no other client knows: a retry could overwrite another client's data.
     pub fn persist(&self) -> PersistentWrites {
         self.persistent.fetch_add(1, Ordering::AcqRel);
         PersistentWrites(self.persistent.clone())
     }
 
-    /// Registers a callback that tells whether no other client can know this new file yet. So long, overwrites need no
+    /// Registers a callback that tells whether no other client can know this new file yet. While that holds, overwrites need no
     /// announcement. Only the first call counts.
     pub fn keep_private_while(&self, is_private: impl Fn() -> bool + Send + Sync + 'static) {
         self.is_private.get_or_init(|| Box::new(is_private));
@@ -216,20 +216,20 @@ impl OpenFile {
         self.is_clean_for(self.failures.taken())
     }
 
-    /// The same for a user who knows these errors.
+    /// Like `is_clean`, for a handle that has already seen the errors up to `known`.
     pub fn is_clean_for(&self, known: KnownErrors) -> bool {
         let Ok(state) = self.state.try_lock() else { return false };
         let at_rest = state.gathered.is_empty() && state.ranges.is_empty();
         at_rest && state.written.is_none() && !self.failures.has_new(known)
     }
 
-    /// What would be lost now, for a user who knows these errors. An error that gets lost counts as data, and so does a file
-    /// that is busy.
+    /// What a crash would lose now, for a handle that has seen the errors up to `known`. An undelivered error
+    /// counts as data, and so does a file whose state is locked.
     pub fn unsaved(&self, known: KnownErrors) -> Unsaved {
         self.state.try_lock().map_or(Unsaved::Data, |state| self.unsaved_of(&state, known))
     }
 
-    /// Waits while the file is busy, and passes what would be lost to `tell`, before anything can change it.
+    /// Like `unsaved`, but waits for the file's lock, and calls `tell` with the result while holding it.
     pub async fn tell_unsaved(&self, known: KnownErrors, tell: impl FnOnce(Unsaved)) {
         tell(self.unsaved_of(&*self.state.lock().await, known));
     }
@@ -239,7 +239,8 @@ impl OpenFile {
         match state.time_written() {
             _ if !is_durable || self.failures.has_new(known) => Unsaved::Data,
             Some(_) => Unsaved::Time,
-            // Only a report makes others drop the old data, and it must not change the time.
+            // Other clients invalidate their cached data only after a report, and that report must not change
+            // the mtime.
             None if state.overwrote => Unsaved::Data,
             None => Unsaved::Nothing,
         }
@@ -250,8 +251,8 @@ impl OpenFile {
         self.file
     }
 
-    /// The length, if it is known better here than at the masters, and the time of the last write, unless the
-    /// file's time was set since.
+    /// If there are unreported writes: the file's length, and the time of the last write unless the mtime was
+    /// set since.
     pub async fn known(&self) -> Result<Option<(u64, Option<SystemTime>)>> {
         let mut state = self.state.lock().await;
         if state.written.is_none() {
@@ -273,8 +274,9 @@ impl OpenFile {
         self.state.lock().await.version
     }
 
-    /// Updates the file, because another client may have changed it. `seen` is a lookup and the version from
-    /// before it. If something was done here since then, the client asks again at the next access.
+    /// Discards the cached layout, because another client may have changed the file. `seen` is the result of
+    /// `moment` and a lookup made after it. The lookup's layout is adopted unless the file has changed
+    /// locally since; otherwise the next access fetches the layout.
     pub async fn revalidate(&self, seen: Option<(StateVersion, ExactStat)>) {
         let mut state = self.state.lock().await;
         let is_at_rest = state.gathered.is_empty() && state.ranges.is_empty();
@@ -294,12 +296,12 @@ impl OpenFile {
         }
     }
 
-    /// Completes a lookup, for which the masters were asked at this time, with what only this client knows.
-    /// From then on, reads and writes here take into account what others had changed by that time.
+    /// Merges this client's unreported writes into a lookup that was sent at `asked`. Later reads and writes
+    /// see all changes that other clients made before that time.
     pub async fn exact_stat(&self, mut known: CachedStat, mut asked: Instant) -> Result<ExactStat> {
         let mut state = self.state.lock().await;
         if state.version.0 >= Some(asked) || self.client.reported_since(self.file, asked) {
-            // The answer may lack what was done here since then.
+            // The reply may lack local changes made since the request, so repeat the lookup.
             asked = Instant::now();
             known = self.client.lookup_with_length(&inode_path(self.file), self.file).await?;
         }
@@ -397,7 +399,7 @@ impl Drop for Shared {
 }
 
 impl State {
-    /// For a file of which nothing else is known.
+    /// The initial state, without a known layout.
     fn new(chunk_bytes: u64) -> State {
         State {
             version: StateVersion::default(),
@@ -422,7 +424,8 @@ impl State {
         }
     }
 
-    /// Whether the masters still have a description of the old data. A truncation drops it, too.
+    /// Whether the masters still have a content tag or object metadata for the old data. A truncation clears
+    /// both.
     fn is_described(&self) -> bool {
         self.was_described && self.made.is_none()
     }
@@ -431,13 +434,14 @@ impl State {
         self.version.0 = Some(Instant::now());
     }
 
-    /// Replaces the chunks by those of a newer answer, unless nobody can have changed them. If the answer
-    /// does not contain them, the client asks for them at the next access.
+    /// Adopts the layout of a newer lookup, unless the cached layout is certainly current. If the lookup has
+    /// no layout, the next access fetches it.
     fn take_over(&mut self, seen: &ExactStat) {
         let attr = &seen.attr;
-        // The primary does not know of a seal that came with the file's name, and would take records behind it.
+        // Stop appending to a chunk that the masters sealed when they named the file: its primary does not
+        // know of that seal, and would accept records beyond it.
         self.appender.take_if(|appender| appender.last_chunk() != attr.open);
-        // Others can have written to the open last chunk. If it is longer now, the known end must move: a write there
+        // Other clients may have written to the open last chunk. If it is longer now, the known end must move: a write there
         // replaces their data, and needs an announcement.
         let is_unchanged =
             self.times.is_some() && self.times == seen.version() || attr.count == 1 && attr.open.is_some();
@@ -452,8 +456,8 @@ impl State {
         }
     }
 
-    /// The masters have added a chunk or hole to the file, or have named the one that another client has
-    /// added.
+    /// Appends a chunk or hole from the masters' reply to the cached layout. Discards the layout if the part
+    /// does not follow its end.
     fn add_part(&mut self, part: ChunkInfo) {
         let end = |layout: &Layout| (layout.chunks().len() as u32, layout.len());
         self.layout = self.layout.take().filter(|layout| end(layout) == (part.index, part.start));
@@ -479,7 +483,7 @@ impl State {
         self.written.filter(|_| !self.keeps_time)
     }
 
-    /// End of the collected data; 0 if there is none.
+    /// The end offset of the buffered data; 0 if there is none.
     fn gathered_to(&self) -> u64 {
         if self.gathered.is_empty() { 0 } else { self.at + self.gathered.len() as u64 }
     }

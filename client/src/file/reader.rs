@@ -44,7 +44,7 @@ impl FileReader {
         self.len() == 0
     }
 
-    /// The parts of the file that are no holes, in order.
+    /// The parts of the file that are not holes, in order.
     pub fn data_ranges(&self) -> Vec<Range<u64>> {
         let mut ranges: Vec<Range<u64>> = vec![];
         for chunk in self.layout.chunks().iter().filter(|chunk| chunk.config.handle != ChunkHandle::HOLE) {

@@ -17,7 +17,7 @@ use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite, ReadBuf};
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
-/// The first read fetches this much, and each further one in a row twice as much as the last one, up to a limit.
+/// Bounds of the read-ahead size, which doubles with each sequential read.
 const READ_BYTES_MIN: u64 = 64 * 1024;
 const READ_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
@@ -36,20 +36,20 @@ const READ_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// `client/examples/copy.rs` copies files in both directions.
 pub struct File {
     file: Arc<OpenFile>,
-    /// The errors that are not of this user.
+    /// The write errors from before this handle was opened, which it does not report.
     known: KnownErrors,
     /// Where the next read or write begins.
     position: u64,
-    /// Data from there on, and how much the next read fetches.
+    /// Prefetched data that begins at `position`. `read_bytes` is the size of the next fetch.
     fetched: VecDeque<Bytes>,
     read_bytes: u64,
-    /// A read of what follows, and whether it was begun before somebody wanted its data.
+    /// The fetch in flight, and whether it is a read-ahead that no caller had requested yet.
     reading: Option<(JoinHandle<Result<Vec<Bytes>>>, bool)>,
-    /// Whether the next read need not look for changes by others.
+    /// Whether the next read can skip revalidating the file against changes by other clients.
     is_current: bool,
-    /// A write, flush or search for the end. All other operations wait for it.
+    /// The write, flush or seek to the end that is in progress. All other operations wait for it.
     working: Option<JoinHandle<Result<Option<u64>>>>,
-    /// Where the data is sent that was written before the file is dropped.
+    /// The runtime on which `drop` flushes unsent data.
     runtime: Handle,
     /// Whether all written data is durable, and the masters know the length and time.
     is_stored: bool,
@@ -64,8 +64,8 @@ impl File {
         Ok(File::new(OpenFile::new(client, &client.exact_stat(found).await?)))
     }
 
-    /// Opens a file and removes its contents, or creates it. Others see it at once, and its data as it is stored.
-    /// `Client::put` replaces a file when all data is there.
+    /// Opens and truncates a file, or creates it. Other clients see the file at once, and its data as it is
+    /// flushed. To replace a file atomically, use [`Client::put`].
     pub async fn create(client: &Client, path: impl AsRef<[u8]>) -> Result<File> {
         let path = path.as_ref();
         let made = client.create_file(path.into(), FILE_MODE, client.owner(), false, false).await?;
@@ -97,7 +97,7 @@ impl File {
     fn forget_fetched(&mut self) {
         self.fetched.clear();
         self.read_bytes = READ_BYTES_MIN;
-        // It must not be aborted, since it may be sending written data.
+        // Detach the task instead of aborting it, since it may be flushing written data.
         self.reading = None;
     }
 
@@ -181,7 +181,7 @@ impl AsyncRead for File {
                 part.advance(len);
                 this.position += len as u64;
                 this.fetched.pop_front_if(|part| part.is_empty());
-                // Somebody who reads on will want the rest, too.
+                // The access is sequential, so read ahead.
                 if this.reading.is_none() && this.read_bytes > 2 * READ_BYTES_MIN {
                     this.read_on(true);
                 }
@@ -195,7 +195,7 @@ impl AsyncRead for File {
             this.reading = None;
             this.fetched = done.map_err(io::Error::other)??.into();
             this.fetched.retain(|part| !part.is_empty());
-            // An end that was seen earlier may have moved.
+            // An empty read-ahead does not prove the end of the file, which may have grown since.
             if this.fetched.is_empty() && !is_early {
                 break;
             }

@@ -1,14 +1,4 @@
-//! Reads, creates, replaces and copies whole files with one call. This is the shortest way for a program:
-//!
-//! ```ignore
-//! let client = Client::open_cluster("/srv/cairn-data").await?;
-//! client.write("/notes/today", "tea").await?;
-//! match client.read("/notes/yesterday").await {
-//!     Ok(bytes) => println!("{} bytes", bytes.len()),
-//!     Err(error) if error.code() == Some(client::Code::NotFound) => println!("nothing"),
-//!     Err(error) => return Err(error.into()),
-//! }
-//! ```
+//! Reads, creates, replaces and copies whole files with one call.
 
 use crate::layout::allocation::FILE_MODE;
 use crate::layout::clones::may_clone;
@@ -38,17 +28,17 @@ pub struct Copied {
 }
 
 impl Client {
-    /// Reads a file with one sealed chunk without asking the masters. `None` if it is another file, or if that fails.
+    /// Reads a file with one sealed chunk without asking the masters. `None` for any other file, or if the read fails.
     pub async fn read_sealed(&self, known: CachedStat) -> Option<bytes::Bytes> {
         let chunk = known.chunk.filter(|chunk| known.attr.count == 1 && chunk.config.sealed.is_some())?;
         let layout = std::sync::Arc::new(client_core::Layout::new(vec![chunk], 0));
         let parts = self.inner.io.read_spans(&layout, 0, known.attr.length).await.ok()?;
-        // The parts would keep the buffers of the connection.
+        // Copy the parts, which would otherwise pin the connection's receive buffers.
         Some(parts.concat().into())
     }
 
-    /// Connects to the cluster whose directory `cairn up` has made, or that a client's file names. New files belong to
-    /// the user of this process.
+    /// Connects to a cluster, given the directory of `cairn up` or a credential file. New files belong to the
+    /// user of this process.
     pub async fn open_cluster(path: impl AsRef<Path>) -> Result<Client> {
         let path = path.as_ref();
         let file = if path.is_dir() { path.join("cluster.toml") } else { path.into() };
@@ -64,7 +54,7 @@ impl Client {
         file.read_at(0, file.len()).await
     }
 
-    /// Creates a file with these contents, or replaces those of an existing one, at once for all readers. The data is
+    /// Creates a file with these contents, or replaces those of an existing one, atomically. The data is
     /// durable when this returns. Missing directories are created.
     pub async fn write(&self, path: impl AsRef<[u8]>, data: impl AsRef<[u8]>) -> Result<()> {
         let mut file = self.put(path.as_ref());
@@ -110,7 +100,8 @@ impl Client {
             }
             copied.bytes += chunk.length;
         }
-        // A program of another user must not run with the rights of the one who copies it.
+        // Clear the setuid and setgid bits: another user's program must not run with the rights of the user
+        // who copies it.
         let owner = self.owner();
         let is_own = (attr.uid, attr.gid) == (owner.uid, owner.gid);
         let mode = if is_own { attr.mode } else { attr.mode & !SET_ID_BITS };

@@ -17,16 +17,17 @@ use tokio::task::JoinSet;
 /// Shorter holes are stored as zeros, in bytes: each hole takes a few requests to the masters.
 pub const HOLE_BYTES_MIN: u64 = 1024 * 1024;
 
-/// Writes a new file from its beginning. The file has no name until `finish`. Without that, its data is deleted.
-/// A task renews the file meanwhile, so the runtime has to keep running.
+/// Writes a new file sequentially. The file has no name until [`finish`](Self::finish); if the writer is
+/// dropped before, the data is deleted. A background task keeps the unnamed file alive, so the runtime has to
+/// keep running.
 pub struct FileWriter {
     client: Client,
     path: Vec<u8>,
     file: Option<FileId>,
-    /// Renews the file, also while the program waits for its input.
+    /// Keeps the unnamed file alive, even while the program waits for its input.
     hold: Option<Hold>,
-    /// The length that the masters are told when the file is created. `None` if all data is there by then: such a file gets
-    /// its name within moments, which saves asking for the masters' version.
+    /// The expected length, sent to the masters when the file is created. `None` if all data is buffered by
+    /// then: such a file is named within moments, so the request for the masters' version can be skipped.
     announced: Option<u64>,
     chunk_bytes: u64,
     chunk: Option<ChunkInfo>,
@@ -72,8 +73,8 @@ impl Client {
 }
 
 impl FileWriter {
-    /// Says before the first data that the file will have at least this length. If a quota has no room for that, the first
-    /// write that sends data is refused. Masters of an earlier version refuse only `finish`.
+    /// Declares, before the first write, that the file will have at least this length. If that exceeds a
+    /// quota, the first write that sends data is refused. Masters of an earlier version refuse only `finish`.
     pub fn announce(&mut self, length: u64) {
         self.announced = Some(length);
     }
@@ -83,7 +84,7 @@ impl FileWriter {
         self.file(true).await.map(drop)
     }
 
-    /// The file. It is created when it is first needed, together with its first chunk if there is data.
+    /// Returns the file's id. The first call creates the file, with its first chunk if `has_bytes`.
     async fn file(&mut self, has_bytes: bool) -> Result<FileId> {
         if let Some(file) = self.file {
             return Ok(file);
@@ -101,7 +102,8 @@ impl FileWriter {
         let inner = &self.client.inner;
         let (path, near, known) =
             (self.path.clone(), inner.config.rack.clone(), &inner.uploads.can_be_renewed);
-        // The earliest masters end a client whose first change they have refused unread, so it is not tried in vain.
+        // Check for support instead of just trying: the oldest masters end a client whose first mutation they
+        // cannot decode.
         if let Some(length) = self.announced
             && (known.load(Ordering::Relaxed) || self.client.status().await?.knows(Feature::Ledger))
         {

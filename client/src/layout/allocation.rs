@@ -14,10 +14,9 @@ use common::{Code, FileId, Refusal};
 use futures::future::BoxFuture;
 use std::time::Instant;
 
-/// The mode of a new file.
 pub(crate) const FILE_MODE: u32 = 0o644;
-/// How often every writer asks again for a server. If a machine pauses for seconds, the leases of its stores
-/// end, and they need a moment to get new ones.
+/// How often a writer retries at least when no server is available. If a machine pauses for seconds, the
+/// leases of its stores expire, and take a moment to renew.
 pub(crate) const AGAIN_FOR_LEASES: u32 = 20;
 
 /// Whether the cluster is full, or a quota is used up.
@@ -99,7 +98,7 @@ impl Layouts {
         self.masters.attr(&inode_path(file)).await.map_or(before, |attr| attr.chunk_bytes)
     }
 
-    /// Called after no server could take a chunk. It returns when that may have changed.
+    /// Waits before a retry, after no server could take a new chunk. Fails if a retry is pointless.
     async fn wait_for_room(&self, refusal: Refusal, waits: bool, deadline: Instant) -> Result<()> {
         let stores = self.io.stores().await?;
         if stores.iter().any(|s| s.up && !has_space(s.capacity, s.used, CHUNK_BYTES_MAX)) {
@@ -119,8 +118,8 @@ impl Layouts {
     /// file's last part.
     pub async fn extend(&self, file: FileId, layout: &Layout, length: u64) -> Result<ChunkInfo> {
         let extended = match self.masters.mutate(Mutation::Extend { file, length }).await {
-            // Some masters are of an earlier build. This change removes nothing either, but the file can
-            // become too long if another client changes its length at the same time.
+            // Fallback for old masters. `AddHole` never removes data either, but the file can become too long
+            // if another client changes its length concurrently.
             Err(Error::Refused(r)) if matches!(r.code, Code::UnknownVersion | Code::BadBody) => {
                 let (index, length) = (layout.chunks().len() as u32, length - layout.len());
                 self.masters.mutate(Mutation::AddHole { file, index, length }).await

@@ -7,7 +7,7 @@ use common::wire::client_master::{ChunkInfo, MasterReply, Mutation};
 use common::{ChunkHandle, Code, FileId};
 use std::time::Duration;
 
-/// Smaller chunks are copied, in bytes. That takes no longer, and the copies share no blocks.
+/// Chunks smaller than this are copied instead of cloned, which is just as fast and avoids shared blocks.
 pub(crate) const CLONE_BYTES_MIN: u64 = 256 * 1024;
 /// Number of attempts if the configuration of a chunk changes in the meantime, and the pause between them.
 const TRIES: u32 = 4;

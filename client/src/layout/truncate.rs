@@ -30,7 +30,8 @@ impl Layouts {
         let chunks = self.chunks_to_truncate(known, sealed, length).await?;
         let reply = self.remove_data(file, Mutation::Truncate { file, length }, chunks).await?;
         let attr = unpack!(reply, Attr, "truncate a file")?;
-        // A writer that knows the file to have no chunk gets one before it takes data, and so learns of a full cluster.
+        // Return the empty layout, so that the next write allocates a chunk before it buffers data, and fails
+        // early on a full cluster.
         Ok(if attr.count == 0 { ExactStat::of_new(attr, None) } else { attr.into() })
     }
 
@@ -72,8 +73,7 @@ impl Layouts {
         }
     }
 
-    /// Has the masters turn chunks of a file into holes. It does nothing if a master does not support that
-    /// yet.
+    /// Turns chunks of a file into holes. Does nothing unless all masters support that.
     pub async fn punch(&self, file: FileId, chunks: &[ChunkInfo]) -> Result<()> {
         if chunks.is_empty() || !self.masters.status().await?.has(Feature::Punch) {
             return Ok(());
@@ -85,7 +85,7 @@ impl Layouts {
         Ok(())
     }
 
-    /// Has the masters carry out a `Truncate`, `Empty` or `Punch`. When it returns, no write to the removed data is
+    /// Sends a `Truncate`, `Empty` or `Punch` to the masters. When it returns, no write to the removed data is
     /// acknowledged any more. `chunks` is what this client knows of the file's chunks.
     async fn remove_data(
         &self,
@@ -102,7 +102,7 @@ impl Layouts {
                     chunks = self.reported(file).await?.chunks().to_vec();
                     continue;
                 }
-                // Some masters are of an earlier build, so the client has to rely on its list.
+                // Old masters cannot check the epochs, so the client has to trust its own list of chunks.
                 Err(Error::Refused(r)) if matches!(r.code, Code::UnknownVersion | Code::BadBody) => {
                     self.masters.mutate(change.clone()).await?
                 }

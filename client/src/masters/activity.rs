@@ -9,11 +9,12 @@ use std::sync::{Mutex, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 const EVERY: Duration = Duration::from_millis(ACTIVITY_MS);
-/// A client that only uses the masters describes itself this often, since a new leader does not know it.
+/// A client without store traffic still reports this often, so that a new leader learns of it.
 const DESCRIBED_EVERY: Duration = Duration::from_secs(15);
 /// The pause after a leader of an earlier build has not understood a report.
 const UNKNOWN_PAUSE: Duration = Duration::from_secs(600);
-/// A client that ends sends a last report if that has this many bytes. Smaller ones are not worth the wait.
+/// A closing client sends a final report only if it covers at least this many bytes of I/O. Less is not worth
+/// the wait.
 const LAST_BYTES_MIN: u64 = 1 << 20;
 
 static PROGRAM: OnceLock<String> = OnceLock::new();
@@ -30,12 +31,12 @@ fn process() -> Process {
     Process { program, pid: std::process::id(), host, build: common::version().into() }
 }
 
-/// The counts up to which the client has reported.
+/// The values of the counters at the last report.
 #[derive(Default)]
 pub(super) struct Reported(Mutex<Counts>);
 
 impl Reported {
-    /// What has happened since, if that is due for a report. It then counts as reported.
+    /// Returns the increase since the last report and marks it as reported, if `is_due` accepts it.
     fn take(&self, now: Counts, is_due: impl FnOnce(Counts) -> bool) -> Option<Counts> {
         let mut reported = self.0.lock().expect("never poisoned");
         let new = now.since(*reported);
@@ -43,7 +44,7 @@ impl Reported {
     }
 }
 
-/// Runs until the client is dropped.
+/// Sends activity reports periodically, until the client is dropped.
 pub(super) async fn report_often(weak: Weak<Masters>) {
     let (mut pause, mut described) = (EVERY, None::<Instant>);
     loop {
@@ -63,14 +64,14 @@ pub(super) async fn report_often(weak: Weak<Masters>) {
 }
 
 impl Masters {
-    /// A report that gets no answer is not repeated, since it would be too old.
+    /// Sends a report if one is due. An unanswered report is not repeated, since it would be stale.
     async fn report(&self, is_due: impl FnOnce(Counts) -> bool) -> Option<MasterReply> {
         let counts = self.reported.take(self.counts.totals(), is_due)?;
         let request = MasterRequest::Activity(Activity { process: process(), counts });
         self.group.ask(&request, Wait::Short, Instant::now() + EVERY).await.ok()
     }
 
-    /// A script can keep the stores busy with programs that each end before their first report.
+    /// Sends a final report. Otherwise, the load of many short-lived programs would never be seen.
     pub(super) async fn report_last(&self) {
         self.report(|new| new.bytes() >= LAST_BYTES_MIN).await;
     }

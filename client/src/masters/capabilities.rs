@@ -7,14 +7,15 @@ use std::collections::HashMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Number of capabilities that are kept. The masters send new ones at any time.
+/// Maximum number of cached capabilities. Evicting them is harmless, since the masters reissue them on
+/// request.
 const KEPT_MAX: usize = 65_536;
 
 /// The latest capability for each replica. After a change of the chunk's epoch, or after some minutes, the store
 /// refuses it, and the client asks the masters for the chunk's configuration. The answer has a new one.
 #[derive(Default)]
 pub(crate) struct Capabilities {
-    /// Whether the masters have sent any.
+    /// Whether the masters have ever sent this client a capability.
     are_needed: AtomicBool,
     kept: Mutex<HashMap<(ChunkHandle, StoreId), Capability>>,
 }
@@ -35,7 +36,7 @@ impl Capabilities {
     }
 
     pub fn of(&self, chunk: ChunkHandle, store: StoreId) -> Option<Capability> {
-        // Most clients need none, and save the lock.
+        // Most clients need no capabilities, and skip the lock.
         let kept = || self.kept.lock().expect("never poisoned").get(&(chunk, store)).copied();
         self.are_needed().then(kept).flatten()
     }

@@ -1,6 +1,6 @@
-//! Keeps the client's certificate up to date. After `cairn admin certs rotate`, each client gets a new one and
-//! writes it into its file. A client without a certificate looks for a file that the user has got since then, so
-//! a mount need not be repeated when its cluster is closed.
+//! Keeps the client's certificate up to date. After `cairn admin certs rotate`, each client gets a new
+//! certificate and writes it to its credential file. A client without a certificate keeps looking for such a
+//! file, so that no remount is needed when the cluster begins to require certificates.
 
 use super::Masters;
 use crate::masters::credentials::warn_once;
@@ -20,7 +20,7 @@ use tokio::task::spawn_blocking;
 /// How often the client asks the masters for its certificate.
 const RENEW_EVERY: Duration = Duration::from_secs(3600);
 /// Pause before the next attempt after a failure, and before the second step of a rotation. A client without a
-/// certificate looks for a file as often. Masters and stores hear of a new authority sooner.
+/// certificate looks for a file as often. Masters and stores learn of a new authority sooner.
 const SOON: Duration = Duration::from_secs(10);
 /// Time limit for an answer of the masters.
 const ASK_LIMIT: Duration = Duration::from_secs(10);
@@ -39,11 +39,11 @@ pub(crate) struct Certificate {
     file: Mutex<Option<PathBuf>>,
     /// Whether the background task has begun.
     has_begun: AtomicBool,
-    /// Locked until the file was compared with what the masters say.
+    /// Locked until the credential file has been checked against the masters for the first time.
     first: Arc<tokio::sync::Mutex<()>>,
     /// Locked while a thread looks for a file with a certificate.
     looking: Arc<tokio::sync::Mutex<()>>,
-    /// Wakes the background task before its time.
+    /// Wakes the renewal task early.
     wake: Arc<Notify>,
 }
 
@@ -66,12 +66,11 @@ impl Certificate {
         }
     }
 
-    /// The file that names the cluster, with the present certificate if there is one.
+    /// The path of the credential file in use.
     pub fn file(&self) -> Option<PathBuf> {
         self.file.lock().expect("never poisoned").clone()
     }
 
-    /// Whether the client has a certificate.
     pub fn exists(&self) -> bool {
         self.config.credentials.get().is_some()
     }
@@ -116,7 +115,7 @@ impl Certificate {
         }
     }
 
-    /// Has the background task ask for a new certificate soon. A server that joined during a rotation shows a
+    /// Makes the background task request a new certificate soon. A server that joined during a rotation shows a
     /// certificate that the client cannot verify without the new authority.
     pub fn renew_soon(&self) {
         self.wake.notify_one();
@@ -134,8 +133,8 @@ impl Certificate {
         tokio::spawn(refresh_certificate(Arc::downgrade(masters), self.wake.clone(), first));
     }
 
-    /// Waits until the credential file was compared with what the masters say. Many programs end before that is done
-    /// again.
+    /// Waits for the first check of the credential file against the masters. Short-lived programs never reach
+    /// a second check.
     pub async fn wait_for_first_check(&self) {
         drop(self.first.lock().await);
     }
@@ -143,7 +142,7 @@ impl Certificate {
     /// See `Client::renew_now`.
     pub async fn renew_now(&self, masters: &Masters) -> Result<(), String> {
         let mut loaded = LoadedFile::default();
-        // First it trusts the new authority, and then it shows a certificate of it.
+        // A rotation has two steps: trust the new authority, and then present a certificate signed by it.
         for _ in 0..2 {
             self.renew_certificate(masters, &mut loaded, true).await?;
         }
@@ -172,7 +171,8 @@ impl Certificate {
             true if at_once => SOON,
             // If the clock was set back, the file is old enough.
             true => SystemTime::now().duration_since(changed).unwrap_or(SOON),
-            // The client goes on to show its old certificate, so that administrators find it in `admin certs`.
+            // While the file cannot be saved, keep presenting the old certificate, so that administrators
+            // notice this client in `admin certs`.
             false => Duration::ZERO,
         };
         let Step { file: renewed, next } = Step::of(file, age, trusted, &der);
@@ -212,9 +212,9 @@ impl Certificate {
         Ok(())
     }
 
-    /// Uses a new certificate from now on, if a master accepts it and shows one that it can verify. For a moment
-    /// after the end of a rotation, masters still show certificates of the earlier authority, and after its begin they
-    /// do not know the latest one. This tries again for as long as `patience`.
+    /// Switches to a new certificate once a handshake with a master succeeds, retrying for `patience`.
+    /// Handshakes can fail briefly: just after a rotation begins, masters do not know the new authority, and
+    /// just after it ends, they still present certificates of the old one.
     async fn use_if_accepted(
         &self,
         masters: &Masters,
@@ -289,14 +289,15 @@ fn with_certificate(text: &str, read: &str, new: CredentialFile) -> Result<Optio
 
 /// The credential file as it is on the disk.
 pub(crate) struct FileOnDisk {
-    /// Without symbolic links: `cairn up` makes one to the file of a local cluster, which must stay a link.
+    /// The canonical path. `cairn up` creates a symlink to the file of a local cluster, which a rewrite must
+    /// not replace.
     pub path: PathBuf,
     pub text: String,
     changed: SystemTime,
 }
 
 impl FileOnDisk {
-    /// Reads it on a thread that may wait for the disk.
+    /// Reads the file on a blocking thread.
     pub async fn read(path: PathBuf) -> Result<FileOnDisk, String> {
         let read = spawn_blocking(move || {
             let path = path.canonicalize().map_err(|error| format!("find {}: {error}", path.display()))?;
@@ -318,8 +319,8 @@ struct Step {
 }
 
 impl Step {
-    /// `file` was last changed `age` ago. At first, the client only trusts the new authority. It shows a certificate
-    /// of it when all servers trust it, too.
+    /// Chooses the next step for a `file` that was last changed `age` ago. The client first only trusts the
+    /// new authority, and presents a certificate signed by it once all servers trust it, too.
     fn of(file: &CredentialFile, age: Duration, trusted: Vec<String>, der: &[u8]) -> Step {
         let is_over = trusted.len() == 1;
         let is_same = |other: &CredentialFile| {
@@ -348,7 +349,7 @@ impl Masters {
     }
 }
 
-/// Runs until the client is dropped.
+/// Renews the certificate periodically, until the client is dropped.
 async fn refresh_certificate(
     masters: Weak<Masters>,
     wake: Arc<Notify>,
@@ -371,7 +372,8 @@ async fn refresh_certificate(
         };
         drop((masters, first.take()));
         if tokio::time::timeout(pause, wake.notified()).await.is_ok() {
-            // Many requests may have met the same server.
+            // Limit the rate of renewals: many requests may fail on the same server, and each wakes this
+            // task.
             tokio::time::sleep(SOON.saturating_sub(began.elapsed())).await;
         }
     }

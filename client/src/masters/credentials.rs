@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
-/// Reads such a file: the `cluster.toml` of `cairn up`, or one that `cairn admin client add` has written.
+/// Reads a credential file: the `cluster.toml` of `cairn up`, or one that `cairn admin client add` has written.
 ///
 /// # Errors
 /// The text names the file and the reason.
@@ -19,12 +19,12 @@ pub fn read_client_file(path: &Path) -> Result<CredentialFile, String> {
     CredentialFile::parse(&text).map_err(|error| format!("read {shown}: {error}"))
 }
 
-/// A file with a certificate.
+/// A credential file of the user that contains a certificate.
 pub(crate) struct OwnFile {
     pub path: PathBuf,
-    /// The directory of the cluster that it names.
+    /// The default directory in the cluster, according to the file.
     pub directory: Vec<u8>,
-    /// The masters that it names. The file is kept up to date, and the caller's addresses may be old.
+    /// The masters that the file lists. The file is kept up to date, and the caller's addresses may be old.
     pub masters: Vec<String>,
     pub credential: Arc<Credential>,
 }
@@ -75,8 +75,8 @@ impl Config {
         Ok(self)
     }
 
-    /// The user's file with a certificate for this cluster: the one that names the cluster, if it has one, or
-    /// else one in `~/.config/cairn`.
+    /// Finds the user's credential file for this cluster: the configured file if it has a certificate, or
+    /// else a file in `~/.config/cairn`.
     pub(crate) fn own_file(&self) -> Result<Option<OwnFile>, Refusal> {
         if let Some(path) = &self.credential_file
             && let Ok(file) = read_client_file(path)
@@ -101,7 +101,7 @@ pub fn credentials_dir() -> Option<PathBuf> {
 /// belonged to an earlier cluster, too.
 fn find(dir: &Path, config: &Config) -> Result<Option<OwnFile>, Refusal> {
     let mut found: Option<(SystemTime, PathBuf, CredentialFile)> = None;
-    // Without the directory, the user has no such file.
+    // A missing directory just means that the user has no credential files.
     for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
         let path = entry.path();
         // `metadata` follows a link of `cairn up` to the `cluster.toml` of a local cluster.

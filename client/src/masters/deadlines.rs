@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 const MARGIN: Duration = Duration::from_secs(1);
 /// How long a reading of the leader's clock is used. Clocks drift by far less than `MARGIN` in this time.
 const READING_USED: Duration = Duration::from_secs(60);
-/// Masters that know no deadlines are asked again after this time.
+/// If the masters do not support deadlines, the client checks again after this time.
 const ASK_AGAIN: Duration = Duration::from_secs(5);
 
 /// What a client knows of the leader's clock.
@@ -38,7 +38,7 @@ impl Reading {
         self.at.elapsed() < if self.time_ns.is_some() { READING_USED } else { ASK_AGAIN }
     }
 
-    /// What the leader's clock shows at least at a later moment.
+    /// A lower bound of the leader's clock at a later `moment`.
     fn time_ns_at(&self, moment: Instant) -> Option<i64> {
         let ahead_ns = i64::try_from(moment.saturating_duration_since(self.at).as_nanos());
         Some(self.time_ns?.saturating_add(ahead_ns.unwrap_or(i64::MAX)))
@@ -56,8 +56,9 @@ impl LeaderClock {
 }
 
 impl Masters {
-    /// Carries out a change that `Condition::Before` allows. After `Error::Unknown` it is in the masters' log, before all
-    /// later changes, or never will be. Masters before `Feature::Conditions` get it without a deadline.
+    /// Sends a mutation with a deadline (`Condition::Before`). After `Error::Unknown`, the mutation either is
+    /// in the masters' log before all later changes, or never will be. Masters without `Feature::Conditions`
+    /// get no deadline.
     pub async fn mutate_in_time(self: &Arc<Self>, change: Mutation) -> Result<MasterReply> {
         let deadline = self.deadline();
         let last = deadline - MARGIN.min(self.config.deadline / 4);

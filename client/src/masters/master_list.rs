@@ -12,12 +12,13 @@ use std::time::Duration;
 use tokio::sync::OwnedMutexGuard;
 use tokio::task::spawn_blocking;
 
-/// How long a program that ends may wait for the first list.
+/// How long a closing client may wait for the first list of masters.
 const FIRST_WITHIN: Duration = Duration::from_millis(200);
 /// An idle client sends a request this often, and learns of new masters by it.
 const ASK_EVERY: Duration = Duration::from_secs(60);
 
-/// Runs until the client is dropped. `first` is released when the file has been compared once.
+/// Updates the credential file whenever the group of masters changes, until the client is dropped. Releases
+/// `first` after the first check.
 pub(crate) async fn refresh_addresses(weak: Weak<Masters>, mut first: Option<Arc<OwnedMutexGuard<()>>>) {
     let Some(mut members) = weak.upgrade().map(|masters| masters.group.members()) else { return };
     loop {
@@ -39,7 +40,7 @@ pub(crate) async fn refresh_addresses(weak: Weak<Masters>, mut first: Option<Arc
 }
 
 impl Masters {
-    /// Writes the addresses of all masters into the file that names the cluster, if that has others.
+    /// Writes the addresses of all masters to the credential file, if they have changed.
     async fn record_masters(&self, masters: Vec<String>) -> Result<(), String> {
         let Some(path) = self.certificate.file() else { return Ok(()) };
         let FileOnDisk { path, text, .. } = FileOnDisk::read(path).await?;
@@ -47,7 +48,7 @@ impl Masters {
         if with_masters(&text, cluster, &masters)?.is_none() {
             return Ok(());
         }
-        // The addresses in the file may lead through a router, behind which the masters have others.
+        // The file's addresses may go through NAT, and the masters' own addresses be unreachable from here.
         if !self.is_any_reached(&masters).await {
             return Err("no master answers at its own address".into());
         }

@@ -1,5 +1,5 @@
-//! The cache of names and attributes for a mount. `client_core::names` decides what it may answer. This keeps its
-//! lease, and has the kernel invalidate what this mount changes, and what other clients are about to change.
+//! The I/O side of a mount's name cache, whose logic is in `client_core::names`. Renews the lease, and
+//! invalidates the kernel's entries that this mount has changed, or that other clients are about to change.
 
 use super::Masters;
 use crate::support::boot_time::boot_time;
@@ -13,26 +13,27 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
-/// A message about the cache is sent again after this time.
+/// Timeout of one lease request, after which the next is sent.
 const ATTEMPT: Duration = Duration::from_millis(250);
 /// While programs use the cache, but there is no lease, this is how often to look whether one can be requested.
 const LOOK_AGAIN: Duration = Duration::from_millis(2);
-/// The kernel drops most names within this time.
+/// Most invalidations in the kernel complete within this time.
 const SOON: Duration = Duration::from_millis(2);
 /// Masters of an earlier build are asked again for a lease after this time: they may have been upgraded.
 const OLD_MASTERS_MS: u64 = 60_000;
 
-/// Has the kernel drop something. The result is ready when that is done.
+/// A callback that invalidates entries in the kernel's cache. Its future completes when the kernel has done
+/// so.
 pub type DropInKernel = Box<dyn Fn(KernelDrop) -> Pin<Box<dyn Future<Output = ()> + Send>> + Send + Sync>;
 
-/// The lease of a mount, and the number of its change.
+/// The cache lease to send with a request, and the `OwnChange::number` if the request is a mutation (else 0).
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CacheLeaseRef {
     pub lease: CacheLease,
     pub number: u64,
 }
 
-/// What the masters allow a mount to cache of an answer, and when they have read it.
+/// Which parts of a reply a mount may cache, and the log time at which the masters read them.
 #[derive(Debug)]
 pub(crate) struct CacheGrant {
     pub read_ns: u64,
@@ -48,7 +49,7 @@ pub(crate) struct NameCache {
     used: Notify,
 }
 
-/// A change by this mount. Nobody knows whether it takes effect if this is dropped before it has ended.
+/// A guard for a mutation by this mount. Dropping it without `end` counts as an unknown outcome.
 pub(crate) struct ChangeInFlight {
     cache: Arc<NameCache>,
     own: Option<OwnChange>,
@@ -61,13 +62,15 @@ impl ChangeInFlight {
         asked.lease.map(|lease| CacheLeaseRef { lease, number })
     }
 
-    /// The masters have answered, or not. Returns when the kernel has dropped what it does not change itself.
+    /// Applies the outcome of the mutation to the cache, and invalidates the entries that the kernel does not
+    /// update itself.
     pub async fn end(mut self, done: &Result<(MasterReply, Option<CacheGrant>)>) {
         let seen = match done {
             Ok((_, Some(CacheGrant { read_ns, seen, .. }))) => {
                 Some((seen.clone().unwrap_or_default(), *read_ns))
             }
-            // Without a lease, the masters tell this mount of the change as they do others. A refused one changes nothing.
+            // Nothing to apply: without a lease, this mount gets invalidations like any other, and a refused
+            // mutation changes nothing.
             Ok((_, None)) | Err(Error::Refused(_)) => {
                 Some((ChangeSeen { changed: Some(vec![]), after: vec![] }, 0))
             }
@@ -76,7 +79,8 @@ impl ChangeInFlight {
         let own = self.own.take().expect("it has not ended");
         let drop = self.cache.names().end_change(boot_time(), own, seen);
         if !drop.names.is_empty() || !self.has_names {
-            // The kernel holds the lock of the directory until it gets the answer; or no program waits for this.
+            // Invalidate in the background: either the kernel holds the directory's lock until it gets the
+            // reply, or no program depends on the invalidation.
             if !drop.names.is_empty() || !drop.inodes.is_empty() {
                 tokio::spawn(self.cache.clone().drop_own(drop));
             }
@@ -127,7 +131,7 @@ impl NameCache {
         ChangeInFlight { cache: self.clone(), own: Some(own), has_names }
     }
 
-    /// Has the kernel drop what a change of this mount concerned, or what it was told of a directory.
+    /// Performs a kernel invalidation that this mount has caused, by a change or by returning a delegation.
     pub async fn drop_own(self: Arc<Self>, drop: KernelDrop) {
         (self.drop_in_kernel)(drop.clone()).await;
         self.names().dropped(&drop);
@@ -148,7 +152,7 @@ impl NameCache {
         }
     }
 
-    /// Sends the next message about the cache, if there is one, and waits for the answer.
+    /// Sends the next lease request and handles its reply. Returns `false` if no request is due.
     fn poll(self: Arc<Self>, masters: Arc<Masters>) -> Pin<Box<dyn Future<Output = bool> + Send>> {
         Box::pin(async move {
             let sent = boot_time();
@@ -162,7 +166,7 @@ impl NameCache {
             let drops = self.names().on_reply(boot_time(), sent, &request, &reply);
             let drops =
                 drops.into_iter().map(|drop| tokio::spawn(self.clone().drop_recalled(drop, masters.clone())));
-            // Mostly this takes no longer, and the next message confirms it.
+            // Wait briefly, so that the next poll can usually acknowledge the invalidations.
             let _ = tokio::time::timeout(SOON, futures::future::join_all(drops)).await;
             true
         })
@@ -177,7 +181,7 @@ impl NameCache {
             names.polls() != polls
         };
         if is_late {
-            // The message that is under way does not confirm it.
+            // The poll in flight was sent too early to acknowledge this invalidation, so send another.
             self.poll(masters).await;
         }
     }

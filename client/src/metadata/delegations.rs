@@ -16,7 +16,7 @@ impl Client {
         Ok(holder)
     }
 
-    /// Sends a request about delegations. The answer is `None` if the request has none but that it was carried out.
+    /// Sends a request about delegations. Returns `None` if the reply is a plain acknowledgement.
     pub async fn delegation(&self, request: DelegationRequest) -> Result<Option<DelegationReply>> {
         match self.mutate(Mutation::Delegation(request)).await? {
             MasterReply::Delegation(reply) => Ok(Some(reply)),

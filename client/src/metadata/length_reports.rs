@@ -13,9 +13,10 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
 
-/// How long reports wait for others.
+/// How long a report is delayed, so that several can be sent in one batch.
 const GATHER: Duration = Duration::from_millis(20);
-/// The same while records are appended one after another. Each report is an entry in the log of the masters.
+/// The batching delay for the reports of an `Appender`. Longer, because each batch is an entry in the
+/// masters' log.
 pub(crate) const GATHER_APPENDS: Duration = Duration::from_secs(1);
 /// How long a client relies on the masters' answer to `Overwriting`. Its clock may be slower than theirs.
 const OVERWRITING_TRUSTED: Span = Span::from_ms(OVERWRITING_MS * 9 / 10);
@@ -33,12 +34,13 @@ pub(crate) fn nanos(time: SystemTime) -> i64 {
     time.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_nanos() as i64)
 }
 
-/// Whether `Client::begin_write` must come before a write to this file.
+/// Whether a file has a content tag or object metadata, which `Reports::begin_write` must clear before a
+/// write.
 pub(crate) fn is_described(attr: &Attr) -> bool {
     attr.kind == FileKind::File && attr.device & DESCRIBED != 0
 }
 
-/// Tells the author of a report whether the masters have refused it for good.
+/// Lets the caller that queued a report check whether the masters have refused it permanently.
 #[derive(Clone, Default)]
 pub(crate) struct Receipt(Arc<OnceLock<Refusal>>);
 
@@ -53,20 +55,19 @@ impl Receipt {
     }
 }
 
-/// A report that the masters have not answered yet. It can stand for several of one file.
+/// An unacknowledged report, possibly merged from several reports for the same file.
 struct Queued {
     report: WriteReport,
     /// Never empty.
     receipts: Vec<Receipt>,
 }
 
-/// Adds to a report what only an earlier one of the same file has.
+/// Merges two reports for one file. The values of the later report take precedence.
 fn merge(earlier: &WriteReport, later: &WriteReport) -> WriteReport {
     let (open, mtime_ns) = (later.open.or(earlier.open), later.mtime_ns.or(earlier.mtime_ns));
     WriteReport { file: later.file, open, mtime_ns }
 }
 
-/// The reports of a client.
 pub(crate) struct Reports {
     masters: Arc<Masters>,
     state: Mutex<State>,
@@ -79,10 +80,10 @@ struct State {
     waiting: HashMap<FileId, Queued>,
     /// Reported times, and when the masters confirmed them; `None` while the report is being sent.
     sent_times: HashMap<FileId, (i64, Option<Instant>)>,
-    /// Files that may be overwritten without a report until this time, by `boot_time`. The masters count their next report
-    /// as the last one.
+    /// Files that may be overwritten without a report until this time, by `boot_time`. A file's next report ends that period at the masters.
     overwriting: HashMap<FileId, Time>,
-    /// Whether the masters have not known `Overwriting` since they last answered a report.
+    /// Whether the masters have refused `Overwriting` as unsupported. Reset whenever they acknowledge a
+    /// report.
     lacks_announcements: bool,
     /// When the last report of a file was created.
     made: HashMap<FileId, Instant>,
@@ -110,7 +111,8 @@ impl State {
         for Queued { report, .. } in &taken {
             if let Some(mtime_ns) = report.mtime_ns {
                 self.overwriting.remove(&report.file);
-                // Entered here at once, so that the times can always be found.
+                // Record the mtime before sending, so that lookups still find it while the report is in
+                // flight.
                 self.sent_times.insert(report.file, (mtime_ns, None));
             }
         }
@@ -124,7 +126,8 @@ impl State {
         for Queued { report: WriteReport { file, mtime_ns, .. }, receipts } in sent {
             if let Some(refusal) = refusal_of(file) {
                 receipts.iter().for_each(|receipt| receipt.refuse(&refusal));
-                // A length alone is only a hint, which also readers give.
+                // A report without an mtime is only a hint, which readers send too, so its refusal needs no
+                // warning.
                 if mtime_ns.is_some() {
                     self.sent_times.remove(&file);
                     tracing::warn!(%file, %refusal, "a file was written to, but the masters refuse to change its time");
@@ -140,7 +143,7 @@ impl State {
             if let Some(later) = self.waiting.remove(&queued.report.file) {
                 queued.report = merge(&queued.report, &later.report);
                 queued.receipts.extend(later.receipts);
-                // Receipts that nobody holds would pile up while the masters are away.
+                // Receipts that nobody holds would pile up while the masters are unreachable.
                 queued.receipts.retain(|receipt| Arc::strong_count(&receipt.0) > 1);
                 queued.receipts.push(Receipt::default());
             }
@@ -203,7 +206,7 @@ impl Reports {
             if self.state().due != Some(due) {
                 return;
             }
-            // Later reports have a time of their own.
+            // Reports that are queued from now on schedule a new task.
             self.state().due = None;
             let Err(error) = self.send().await else { return };
             tracing::warn!(%error, "cannot report file lengths and times to the masters; trying again");
@@ -262,8 +265,9 @@ impl Reports {
         }
     }
 
-    /// Has the masters drop the content tag and the metadata of an object, before its data changes. A report
-    /// afterwards would leave them with the wrong data for a while, and for ever if this client dies.
+    /// Clears the content tag and object metadata at the masters, before the file's data changes. Cleared
+    /// only by the later report, they would describe the wrong data for a while, and for ever if this client
+    /// died.
     pub async fn begin_write(&self, file: FileId) -> Result<()> {
         self.masters.mutate(Mutation::BeginWrite { file, mtime_ns: nanos(SystemTime::now()) }).await.map(drop)
     }
@@ -287,7 +291,7 @@ impl Reports {
             }
             announced => announced?,
         };
-        // A report that was on its way has ended this.
+        // Rely on the announcement only if no report was in flight meanwhile, since a report ends it.
         if before == sent() && before.is_none_or(|(_, confirmed)| confirmed.is_some()) {
             self.state().overwriting.insert(file, now + OVERWRITING_TRUSTED);
         }

@@ -34,7 +34,8 @@ impl Client {
         }
     }
 
-    /// Returns everything except for `keep`. `recalled` says that another client has asked for it.
+    /// Releases the delegated ranges of a file, except for `keep`. `recalled` says that another client has
+    /// requested them.
     pub async fn unclaim(
         &self,
         holder: ClientId,
@@ -45,7 +46,7 @@ impl Client {
         self.mutate(Mutation::Unclaim { holder, of, keep, recalled }).await.map(drop)
     }
 
-    /// Returns everything, and ends the registration.
+    /// Releases all lock delegations, and ends the registration.
     pub async fn end_locks(&self, holder: ClientId) -> Result<()> {
         self.mutate(Mutation::EndLocks { holder }).await.map(drop)
     }
@@ -72,7 +73,7 @@ impl Client {
     }
 
     /// For administrators: takes all locks from a holder. When this returns, the stores refuse what it has written under them,
-    /// and others can have them.
+    /// and other clients can acquire them.
     pub async fn evict(&self, holder: ClientId) -> Result<()> {
         self.wait_for_feature(Feature::Fences, |what| tracing::info!("waiting for {what}")).await?;
         self.mutate(Mutation::Evict { holder }).await.map(drop)

@@ -62,7 +62,8 @@ impl Client {
                 let layout = self.inner.layouts.with_exact_length(Layout::new(vec![chunk], 0)).await?;
                 if let Some(now) = layout.chunks().last() {
                     if now.config.epoch != last.config.epoch {
-                        // Otherwise the next request would go to a store that may be dead, too.
+                        // Evict the stale configuration, or the next request would again go to the old
+                        // primary, which may be dead.
                         self.forget_known(attr.file);
                     }
                     if let Some(length) = now.config.sealed.filter(|_| last.config.sealed.is_none()) {
@@ -136,8 +137,9 @@ impl Client {
         }
     }
 
-    /// The same with exact lengths. The masters may not know yet how much was appended to a file, and learn it from
-    /// this client then. An entry still lacks its length (`CachedStat::lacks_length`) if no primary has answered.
+    /// Like [`Self::list`], with exact lengths from the primaries. A length that the masters did not know yet
+    /// is reported to them. If a primary does not reply, [`CachedStat::lacks_length`] stays true for the
+    /// entry.
     pub async fn list_exact(&self, path: &[u8]) -> Result<Vec<DirEntry>> {
         let mut all: Vec<DirEntry> = vec![];
         let is_silent = AtomicBool::new(false);
@@ -152,7 +154,8 @@ impl Client {
         }
     }
 
-    /// Once a primary was silent, no further ones are asked: a listing must not wait for each of its files.
+    /// Fetches the exact length of an entry. After one primary has failed to reply, skips all further
+    /// entries: a listing must not time out once per file.
     async fn with_exact_length(&self, mut entry: DirEntry, is_silent: &AtomicBool) -> DirEntry {
         let known = &mut entry.known;
         if known.lacks_length() && !is_silent.load(Ordering::Relaxed) {

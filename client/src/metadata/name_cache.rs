@@ -19,13 +19,14 @@ impl Client {
         self.inner.masters.name_cache()
     }
 
-    /// Caches names and attributes from now on, for a mount. `drop_in_kernel` is called with what the kernel has to drop.
+    /// Enables the cache of names and attributes, for a mount. The callback `drop_in_kernel` invalidates the
+    /// kernel's entries.
     pub fn cache_names(&self, drop_in_kernel: DropInKernel) {
         self.inner.masters.cache_names(drop_in_kernel);
     }
 
-    /// Lets the lease of the cache run out and requests no other, or ends such a pause. Without a lease, changes need not wait
-    /// for this client when it has ended.
+    /// Pauses or resumes the cache. While paused, its lease expires, so that other clients' changes need not
+    /// wait for this client after it has exited.
     pub fn pause_cache(&self, is_paused: bool) {
         self.name_cache().inspect(|cache| cache.names().pause(is_paused));
     }
@@ -61,8 +62,8 @@ impl Client {
         self.look_up_at_masters(cache, path, (directory, Some(name))).await?.ok_or_else(absent)
     }
 
-    /// The attributes of the inode to which a name leads, and when the masters have read them, if the cache has the answer.
-    /// `None` inside it means that the name does not exist.
+    /// Looks a name up in the cache only. Returns the attributes and the log time at which they were read,
+    /// `Some(None)` if the name is known to be absent, or `None` on a cache miss.
     pub fn known_name(&self, directory: FileId, name: &[u8]) -> Option<Option<(Attr, u64)>> {
         let (mut names, now) = (self.name_cache()?.names(), boot_time());
         match names.look_up(now, directory, name) {
@@ -173,15 +174,15 @@ impl Client {
         told.unwrap_or_default()
     }
 
-    /// The kernel gets a name in a delegated directory or, without one, attributes that belong to it. It may use that until
-    /// then.
+    /// Records that the kernel caches a name in a delegated directory up to `until`, or, without `name`, the
+    /// attributes of `inode`.
     pub fn tell_kernel(&self, directory: FileId, name: Option<&[u8]>, inode: FileId, until: Time) {
         if let Some(cache) = self.name_cache() {
             cache.names().tell_own(boot_time(), directory, name, inode, until);
         }
     }
 
-    /// Has the kernel drop what it was told of directories, before other clients can change them.
+    /// Invalidates the kernel's entries for these directories, before other clients can change them.
     pub async fn drop_in_kernel(&self, directories: &[FileId]) {
         let Some(cache) = self.name_cache() else { return };
         for directory in directories {
@@ -197,7 +198,7 @@ impl Client {
         }
     }
 
-    /// The kernel has moved a name. Returns whether it has to drop the new one.
+    /// Records a rename in the kernel. Returns whether the new name must be invalidated.
     pub fn has_moved(&self, from: &NameIn, to: &NameIn) -> bool {
         self.name_cache().is_some_and(|cache| cache.names().moved(boot_time(), from, to))
     }
@@ -210,7 +211,6 @@ impl Client {
         self.name_cache().is_some_and(known)
     }
 
-    /// Forgets what is known of an inode.
     pub(crate) fn forget_known(&self, inode: FileId) {
         if let Some(cache) = self.name_cache() {
             cache.names().forget(inode);

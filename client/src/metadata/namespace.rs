@@ -32,7 +32,7 @@ impl Client {
     pub async fn set_attr(&self, path: &[u8], mode: Option<u32>, mtime_ns: Option<i64>) -> Result<()> {
         let mtime = mtime_ns.map_or(SetTime::Keep, SetTime::At);
         if mtime_ns.is_some() {
-            // Later, the times of earlier writes would replace this one.
+            // Flush pending reports first, or the mtime of an earlier write would overwrite the new mtime.
             self.send_reports().await?;
         }
         self.change(path.into(), Changes { mode, mtime, ..Default::default() }).await.map(drop)

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 /// Number of files that are remembered; beyond it, all are forgotten. A listing of a directory with
 /// attributes looks up as many at once.
 const FILES_MAX: usize = 4096;
-/// For how long `stat` may show a length. The kernel keeps it for up to 0.4 s more.
+/// How long `stat` may use a cached length. The kernel caches it for up to 0.4 s more.
 const RECENT: Duration = Duration::from_nanos(client_core::file_view::RECENT.0);
 
 /// The open last chunks of recently looked up files.
@@ -25,9 +25,9 @@ pub(crate) struct LastChunks {
 }
 
 struct LastChunk {
-    /// The configuration at that time.
+    /// The chunk's configuration at the last lookup.
     config: ChunkConfig,
-    /// The last answer of its primary, and when that was asked.
+    /// The length that the primary last reported, and when the request was sent.
     length: Option<(ReportedLength, Instant)>,
 }
 
@@ -50,7 +50,8 @@ impl LastChunks {
         self.chunks.lock().expect("never poisoned").get(&file).map(|known| known.config.clone())
     }
 
-    /// The primary was asked at this time. The answer to a later question stays.
+    /// Caches a length that was requested from the primary at `asked`, unless the result of a later request
+    /// is cached.
     pub fn set_length(&self, file: FileId, chunk: &ChunkInfo, length: ReportedLength, asked: Instant) {
         self.remember(file, Some(chunk));
         if let Some(known) = self.chunks.lock().expect("never poisoned").get_mut(&file)
@@ -87,8 +88,8 @@ impl Client {
         known.reported_length = Some(length);
     }
 
-    /// The same for a file that a program opens, and will probably read: requests its first `len` bytes, too. They are at
-    /// least as new as the length.
+    /// Like `ask_length`, and also prefetches the first `len` bytes of a file that a program is opening. The
+    /// bytes are at least as new as the length.
     pub async fn ask_length_and_bytes(&self, known: &mut CachedStat, len: u32) -> Option<EarlyRead> {
         let chunk = known.chunk.clone().filter(|_| known.attr.count == 1 && known.lacks_length())?;
         let asked = Instant::now();
@@ -97,7 +98,8 @@ impl Client {
         Some(early)
     }
 
-    /// Adds a length that was asked for less than a second ago. This client must not have written to the file since.
+    /// Fills in a cached length that is less than a second old, unless this client has reported a write to
+    /// the file since.
     pub fn add_recent_length(&self, known: &mut CachedStat) {
         if let Some(chunk) = known.chunk.as_ref().filter(|_| known.lacks_length()) {
             let recent = self.inner.last_chunks.recent(known.attr.file, chunk);

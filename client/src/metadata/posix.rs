@@ -89,19 +89,20 @@ impl Client {
         self.mutate_file(Mutation::Link { from, to }).await
     }
 
-    /// Exchanges two paths atomically. Here and below, `user` is the acting user, or `None` if that is
+    /// Exchanges two paths atomically. `user` is the acting user, or `None` if that is
     /// privileged.
     pub async fn exchange(&self, a: Vec<u8>, b: Vec<u8>, user: Option<u32>) -> Result<()> {
         self.mutate(by(user, NameChange::Exchange { a, b })).await.map(drop)
     }
 
-    /// Removes a name: that of an empty directory, or of anything else. Returns the attributes of the parent
+    /// Removes a name: that of an empty directory, or of anything else. `user` is as in [`Self::exchange`]. Returns the attributes of the parent
     /// directory.
     pub async fn remove(&self, path: Vec<u8>, only: ExpectedKind, user: Option<u32>) -> Result<Attr> {
         self.mutate_for_attr(by(user, NameChange::Unlink { path, only })).await
     }
 
-    /// Renames atomically. Returns the attributes of what has the new name now.
+    /// Renames atomically, and returns the attributes of the renamed inode. `user` is as in
+    /// [`Self::exchange`].
     pub async fn move_name(
         &self,
         from: Vec<u8>,
@@ -149,7 +150,7 @@ impl Client {
         crate::support::error::if_supported(self.ask(request).await).map(drop)
     }
 
-    /// Extends the life of those of these open files that have no name any more.
+    /// Keeps the masters from deleting any of these open files that have been unlinked, for another period.
     pub async fn hold(&self, files: &[FileId]) -> Result<()> {
         for files in self.orphans_among(files).await?.chunks(ORPHANS_MAX) {
             self.mutate(Mutation::KeepOrphans { files: files.to_vec() }).await?;
@@ -157,7 +158,7 @@ impl Client {
         Ok(())
     }
 
-    /// Those of these files that still exist, but have no name.
+    /// Filters `files` for orphans: files that still exist, but have no name.
     pub async fn orphans_among(&self, files: &[FileId]) -> Result<Vec<FileId>> {
         let mut orphans = vec![];
         for files in files.chunks(ORPHANS_MAX) {

@@ -1,5 +1,5 @@
 //! Seals the last chunks of files that are complete, in the background. The masters know the length of such a file, so
-//! `stat` and `open` need no store. A file that stays open is only slower, so nothing is repeated here.
+//! `stat` and `open` need no store. A file that stays open is only slower, so a failed seal is not retried.
 
 use crate::{CachedStat, Client};
 use common::wire::ChunkConfig;
@@ -10,22 +10,22 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, SystemTime};
 
-/// How long seals wait for others, with which they share a flush of the masters' log.
+/// How long seals are batched, so that they share a flush of the masters' log.
 const GATHER: Duration = Duration::from_millis(100);
 /// Maximum number of seals that are under way.
 const AT_ONCE: usize = 128;
-/// Maximum number of files that wait. Further ones stay open.
+/// Maximum number of queued seals. Further files stay unsealed.
 const WAITING_MAX: usize = 4096;
-/// A file that others have left open counts as complete when it has not changed for this long.
+/// A file that another client has left unsealed counts as complete when it has not changed for this long.
 const IDLE: Duration = Duration::from_secs(3600);
-/// Such a file is taken only while fewer than this wait. With `GATHER`, that limits their rate.
+/// An idle file is queued only while the queue is shorter than this, which limits the rate of such seals.
 const IDLE_WAITING_MAX: usize = 64;
 
 /// The chunks that wait to be sealed, by their files.
 #[derive(Default)]
 pub(crate) struct Seals {
     waiting: Mutex<BTreeMap<FileId, ChunkConfig>>,
-    /// Whether a task will send them. It changes only while `waiting` is locked.
+    /// Whether a task is running that sends the queued seals. Changes only while `waiting` is locked.
     has_task: AtomicBool,
     /// Held while seals are under way.
     sending: tokio::sync::Mutex<()>,
@@ -43,8 +43,8 @@ impl Client {
         self.queue_seal(file, config, WAITING_MAX);
     }
 
-    /// The same for a file that has not changed for long. It must have only one chunk: otherwise a log would get one for
-    /// each of its pauses.
+    /// Schedules the seal of a file that has not changed for a long time. Only for files with a single chunk:
+    /// otherwise a log file would get a new chunk after each pause.
     pub fn seal_if_idle(&self, known: &CachedStat) {
         let attr = &known.attr;
         let Some(chunk) = known.chunk.as_ref().filter(|_| attr.open.is_some() && attr.count == 1) else {
@@ -57,8 +57,8 @@ impl Client {
     }
 
     fn queue_seal(&self, file: FileId, config: &ChunkConfig, waiting_max: usize) {
-        // In later epochs, a primary cannot tell whether a client of an earlier release takes the chunk for open. Such a
-        // client would not report what it overwrites.
+        // Seal only in the first epoch. Later, a primary cannot know whether a client of an earlier release
+        // still considers the chunk open, and so would not report its overwrites.
         let may = config.sealed.is_none() && config.handle != ChunkHandle::HOLE && config.epoch.number() == 1;
         let mut waiting = self.inner.seals.waiting();
         if !may || waiting.len() >= waiting_max {
@@ -81,7 +81,7 @@ impl Client {
         }
     }
 
-    /// A program opens a file to write to it, so the file is not complete.
+    /// Cancels the queued seal of a file, because a program has opened it for writing.
     pub fn cancel_seal(&self, file: FileId) {
         self.inner.seals.waiting().remove(&file);
     }
@@ -91,7 +91,7 @@ impl Client {
         let seals = &self.inner.seals;
         let _alone = seals.sending.lock().await;
         let count = seals.waiting().len();
-        // Each is taken only when its turn comes, so that it can be cancelled until then.
+        // Dequeue each seal only when it is sent, so that it can be cancelled until then.
         let next = stream::iter(std::iter::from_fn(|| seals.waiting().pop_first()).take(count));
         let seal = async |(file, config): (FileId, ChunkConfig)| {
             if let Some(length) = self.inner.io.try_seal(&config).await {
@@ -101,7 +101,7 @@ impl Client {
         next.for_each_concurrent(AT_ONCE, seal).await;
     }
 
-    /// The primary says that a chunk is sealed.
+    /// Updates the name cache after a primary has reported a chunk as sealed.
     pub(crate) fn on_sealed(&self, file: FileId, handle: ChunkHandle, length: u64) {
         if let Some(cache) = self.inner.masters.name_cache() {
             cache.names().sealed(file, handle, length);

@@ -8,17 +8,18 @@ use common::wire::client_master::{MasterRequest, Mutation, WriteReport};
 use common::{ClientId, Code, FileId, RequestId};
 use std::time::SystemTime;
 
-/// No client sends this many requests.
+/// A request number higher than any that a client really uses.
 const BEYOND_ALL: u64 = 1 << 62;
 
 impl Client {
-    /// Tells the watcher under which id this client changes metadata: now, and before it uses a new one.
+    /// Calls `watcher` with the id under which this client changes metadata: now, and before each new id is
+    /// used.
     pub fn watch_id(&self, watcher: impl Fn(ClientId) + Send + Sync + 'static) {
         self.inner.masters.watch_client(Box::new(watcher));
     }
 
-    /// Writes to stores under these ids from now on, or under new ones. The watcher gets them, and all later ones, before any
-    /// write uses them. Its result is dropped when no write does any more.
+    /// Writes to stores under `ids` from now on, or under fresh ids. `watcher` is called with each set of ids
+    /// before any write uses it, and returns a guard that is dropped after the last such write.
     #[doc(hidden)]
     pub fn write_under<T: Send + Sync + 'static>(
         &self,
@@ -41,15 +42,16 @@ impl Client {
 
     /// Makes the masters refuse each change of an ended client that is still on its way to them.
     pub async fn fence(&self, ended: ClientId) -> Result<()> {
-        // A change in its name says that all before it were answered. This one has no effect, since holders of locks have other
-        // ids. And it needs no right to write.
+        // A mutation under the ended client's id declares all lower request numbers answered. `EndLocks`
+        // suits: it has no effect, since lock holders have other ids, and it needs no write permission.
         let skip_to = |seq| {
             let (request, mutation) =
                 (RequestId { client: ended, seq }, Mutation::EndLocks { holder: ended });
             self.ask(MasterRequest::Mutate { request, lowest: seq, mutation })
         };
         match skip_to(BEYOND_ALL).await {
-            // The masters would take its first change for that of a new client.
+            // The masters do not know the client, and would accept its first request as that of a new client.
+            // So use up that number first.
             Err(error) if error.code() == Some(Code::Forgotten) => {
                 skip_to(1).await?;
                 skip_to(BEYOND_ALL).await.map(drop)

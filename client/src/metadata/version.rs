@@ -5,7 +5,7 @@ use crate::{Client, Error, Result};
 use common::Feature;
 use std::time::{Duration, Instant};
 
-/// How often the masters are asked.
+/// How often the masters are polled for their version.
 const LOOK_AGAIN: Duration = Duration::from_millis(200);
 
 impl Client {

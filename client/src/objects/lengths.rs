@@ -44,7 +44,7 @@ impl Bucket {
         Ok(())
     }
 
-    /// The length of a file. If nobody can read it any more, that which the masters had.
+    /// The exact length of a file, or the length known to the masters if the file is no longer readable.
     async fn length_of(&self, known: CachedStat) -> Result<u64> {
         let reported = known.attr.length;
         match Box::pin(self.client.exact_stat(known)).await {
@@ -61,12 +61,12 @@ impl Bucket {
         }
     }
 
-    /// Tells the masters the length of an object, so that they judge a condition by it.
+    /// Reports the exact length of an object to the masters, so that they evaluate `condition` against it.
     pub(super) async fn report_length(&self, key: &[u8], condition: Condition) -> Result<()> {
         let Condition::Is(version) = condition else { return Ok(()) };
         let object = match self.look_up(key, true).await {
             Ok(object) => object,
-            // The change will be refused, too, and tell why.
+            // The mutation itself will be refused, too, with the proper reason.
             Err(Error::Refused(_)) => return Ok(()),
             Err(error) => return Err(error),
         };

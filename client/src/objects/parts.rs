@@ -29,7 +29,8 @@ impl Bucket {
             }
             moved => moved?,
         }
-        // It is refused while there are other uploads, and an empty directory that stays does no harm.
+        // Removing `UPLOADS` fails while there are other uploads, and a leftover empty directory does no
+        // harm.
         let _ = self.delete_one(Deletion::EmptyDirectory(UPLOADS.into())).await;
         Ok(())
     }
@@ -70,7 +71,7 @@ impl Bucket {
                 done => return done,
             }
         }
-        // No snapshot holds the chunks of a file without a name, however often snapshots are taken.
+        // Fall back to copying the parts into an unnamed file, whose chunks no snapshot can share.
         let copy = self.copy_parts(key, upload, used).await?;
         let source = Source::CopiedParts { upload: upload.into(), file: copy.file, length: copy.length() };
         let info = self.put_from(key, source, put).await?;

@@ -1,4 +1,4 @@
-//! Reads an object, also after another one has taken its key.
+//! Reads an object, even after it has been replaced.
 
 use super::lengths::set_length;
 use super::{Bucket, Object, ObjectInfo, Put};
@@ -24,9 +24,9 @@ pub struct ObjectReader {
 pub enum DataState {
     /// The masters know of no write.
     Same,
-    /// The same, but a program overwrites the file without reporting each write.
+    /// The masters know of no write, but a program is overwriting the file without reporting each write.
     Overwriting,
-    /// It may have changed.
+    /// The data may have changed.
     Changed,
 }
 
@@ -34,7 +34,7 @@ impl Bucket {
     /// Looks up an object, and opens it. Its version has the length of the reader.
     ///
     /// # Errors
-    /// Those of `stat`.
+    /// As for [`Self::stat`].
     pub async fn get(&self, key: &[u8]) -> Result<(Object, ObjectReader)> {
         let mut object = self.look_up(key, false).await?;
         let reader = self.open(&object).await?;
@@ -42,7 +42,8 @@ impl Bucket {
         Ok((object, reader))
     }
 
-    /// Whether a mount has written to an object that had this key. One that was only replaced keeps its data.
+    /// Checks whether a mount has written to the object `then` since its lookup. An object that was merely
+    /// replaced keeps its data.
     pub async fn data_state(&self, key: &[u8], then: &ObjectInfo) -> Result<DataState> {
         let is_missing = |code| matches!(code, Code::NotFound | Code::NotADirectory | Code::IsADirectory);
         let (is_same, attr) = match self.look_up(key, false).await {
@@ -50,10 +51,10 @@ impl Bucket {
                 (has_same_data(then, &now.info), now.attr)
             }
             Err(error) if !error.code().is_some_and(is_missing) => return Err(error),
-            // The file has lost its key, which has changed its version. Only the other time can show a write.
+            // The file has lost its key, which has changed its ctime. So only the mtime can reveal a write.
             _ => match self.client.lookup(&inode_path(then.version.file)).await {
                 Ok(attr) => (attr.mtime_ns == then.mtime_ns, attr),
-                // It is gone, or has left the directory of this client.
+                // The file is deleted, or has left the directory of this client.
                 Err(Error::Refused(_)) => return Ok(DataState::Same),
                 Err(error) => return Err(error),
             },
@@ -79,7 +80,7 @@ impl Bucket {
         Ok(Put { tag: info.tag, attributes, ..Put::default() })
     }
 
-    /// Opens an object that was just looked up. One with a single sealed chunk needs no further request.
+    /// Opens an object that was just looked up. An object with a single sealed chunk needs no further request.
     pub async fn open(&self, object: &Object) -> Result<ObjectReader> {
         let (client, attr) = (&self.client, object.attr.clone());
         let hold = Arc::new(Hold::new(client, attr.file));
@@ -107,7 +108,7 @@ fn has_same_data(then: &ObjectInfo, now: &ObjectInfo) -> bool {
 }
 
 impl ObjectReader {
-    /// Length in bytes. It is greater than that of the version while a mount adds data.
+    /// Length in bytes. Exceeds the length in the object's version while a mount adds data.
     pub fn len(&self) -> u64 {
         self.file.len()
     }

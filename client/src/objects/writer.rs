@@ -24,7 +24,7 @@ pub struct ObjectWriter {
     lacks_data: bool,
 }
 
-/// Durable data without a key. If it is dropped without one, it is deleted.
+/// Durable data that has no key yet. Dropping it before a successful put deletes the data.
 pub struct Staged {
     bucket: Bucket,
     pub(super) file: FileId,
@@ -136,7 +136,8 @@ impl Staged {
 
 impl Drop for Staged {
     fn drop(&mut self) {
-        // If a request without an answer has given the file a key, the masters do not delete it.
+        // Safe even if an unanswered request has given the file a key: the masters delete only a file without
+        // a name.
         if !*self.has_key.get_mut() {
             self.bucket.delete_later(vec![Deletion::Unnamed(self.file)]);
         }

@@ -1,4 +1,4 @@
-//! The pauses between the attempts of a request. They double, and end before its deadline.
+//! Exponential backoff between the attempts of a request, bounded by its deadline.
 
 use crate::Error;
 use std::time::{Duration, Instant};

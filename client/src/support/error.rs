@@ -12,7 +12,7 @@ pub enum Error {
     /// it did.
     #[error("{action}: no answer within {ms} ms{} (last: {last})", outcome(.action))]
     Unknown {
-        /// The request.
+        /// A description of the request.
         action: String,
         /// How long the client tried, in milliseconds.
         ms: u64,

@@ -13,7 +13,7 @@ const LOOK_AGAIN: Duration = Duration::from_millis(20);
 pub(crate) struct Requests {
     counter: Mutex<RequestCounter>,
     ended: Notify,
-    /// Gets each new id before a request uses it.
+    /// A callback that gets each new client id before a request uses it.
     watcher: OnceLock<Box<dyn Fn(ClientId) + Send + Sync>>,
 }
 
@@ -24,12 +24,11 @@ pub(crate) struct OpenRequest<'a> {
 }
 
 impl Requests {
-    /// A new client.
+    /// Starts numbering under a random client id.
     pub fn new() -> Requests {
         Requests::of(ClientId(rand::random()))
     }
 
-    /// A new client with this id.
     pub fn of(client: ClientId) -> Requests {
         let counter = Mutex::new(RequestCounter::new(client));
         Requests { counter, ended: Notify::new(), watcher: OnceLock::new() }
@@ -47,7 +46,7 @@ impl Requests {
         self.watcher.get().inspect(|watcher| watcher(session.client()));
     }
 
-    /// Tells the first such watcher the present id, and each later one.
+    /// Registers a callback for the current client id and each later id. Only the first callback is kept.
     pub fn watch(&self, watcher: Box<dyn Fn(ClientId) + Send + Sync>) {
         let session = self.counter.lock().expect("never poisoned");
         self.watcher.get_or_init(|| watcher)(session.client());
@@ -75,7 +74,7 @@ impl OpenRequest<'_> {
         self.request
     }
 
-    /// What to send with an attempt now.
+    /// The ticket for the next attempt of this request.
     pub fn ticket(&self) -> Ticket {
         self.requests.counter.lock().expect("never poisoned").ticket(self.request)
     }

@@ -3,13 +3,12 @@
 use std::fmt;
 use std::time::Duration;
 
-/// Longer waits are reported.
+/// A wait longer than this is reported to the callback.
 const SOON: Duration = Duration::from_secs(1);
 
 /// Called with what the client waits for, such as "the masters 10.0.0.1:7000".
 type Callback = Box<dyn Fn(&dyn fmt::Display) + Send + Sync>;
 
-/// The function to call, if any.
 #[derive(Default)]
 pub(crate) struct Waits(Option<Callback>);
 
@@ -20,7 +19,7 @@ impl Waits {
 
     /// Does `work`, and reports `what` if it takes long.
     pub fn on<T>(&self, what: impl fmt::Display, work: impl Future<Output = T>) -> impl Future<Output = T> {
-        // On the heap: the futures of all requests contain this one, and each move of them would copy it.
+        // Box the future: every request's future contains it, and would copy it on each move.
         let mut work = Box::pin(work);
         async move {
             let Some(tell) = &self.0 else { return work.await };

@@ -1,5 +1,5 @@
 //! Attributes as gateways store them: each header of S3 is an extended attribute. Programs on mounts can set
-//! these, too, so what does not fit is skipped.
+//! these, too, so malformed attributes are skipped.
 
 use crate::errors::generic;
 use client::objects::{Attributes as Stored, implied_content_type};

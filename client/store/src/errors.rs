@@ -26,8 +26,8 @@ pub(crate) fn about(path: impl ToString, error: client::Error) -> Error {
     }
 }
 
-/// The error of a change with a condition. Callers take a failed condition for the success of another writer, and
-/// make their change again. So only a refusal may become one.
+/// Translates the error of a conditional change. Callers treat a failed precondition as a lost race, and
+/// retry. So only a refusal may map to it, never an unknown outcome.
 pub(crate) fn of_change(path: impl ToString, condition: Condition, error: client::Error) -> Error {
     match (condition, error.code()) {
         (Condition::Absent, Some(Code::ConditionFailed)) => {

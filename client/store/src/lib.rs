@@ -126,7 +126,7 @@ fn key(path: &Path) -> &[u8] {
     path.as_ref().as_bytes()
 }
 
-/// What the keys below a path begin with.
+/// The common prefix of all keys below a path.
 fn directory_key(prefix: Option<&Path>) -> String {
     prefix.filter(|path| !key(path).is_empty()).map(|path| format!("{path}/")).unwrap_or_default()
 }

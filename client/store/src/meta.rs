@@ -1,4 +1,5 @@
-//! What `object_store` says about an object. Its ETag is its version, so that a condition needs no lookup.
+//! Builds the metadata that `object_store` returns. The ETag encodes the object's version, so that a
+//! conditional put needs no lookup.
 
 use crate::errors::generic;
 use chrono::DateTime;

@@ -12,7 +12,7 @@ use std::fmt;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
-/// The data of a part, and who waits until it is being sent.
+/// The data of a part, and the channel that signals when the writer has accepted it.
 type Part = (PutPayload, oneshot::Sender<client::Result<()>>);
 
 /// Adds a payload to an object, in blocks that need no copy if they are whole.
@@ -35,8 +35,8 @@ pub(crate) struct Upload {
 
 struct Running {
     put: Put,
-    /// `put_part` cannot wait, so the queue has no limit of its own. But a part's future ends only when the part
-    /// has left it: it holds no more than the parts that the caller has in progress.
+    /// Unbounded, because `put_part` cannot wait. A part's future completes only after the part has left the
+    /// queue, so the queue holds no more parts than the caller has in progress.
     parts: mpsc::UnboundedSender<Part>,
     /// One task writes all parts, since the caller may wait for them in any order.
     task: JoinSet<client::Result<Staged>>,
@@ -50,7 +50,7 @@ impl Upload {
     }
 }
 
-/// After one part has failed, all others fail with its error.
+/// Writes the queued parts in order. After one part has failed, all later parts fail with its error.
 async fn write_parts(
     writer: ObjectWriter,
     mut queue: mpsc::UnboundedReceiver<Part>,
@@ -62,7 +62,7 @@ async fn write_parts(
         {
             writer = Err(error);
         }
-        // The caller need not wait for a part.
+        // The caller may have dropped the part's future.
         let _ = waiting.send(writer.as_ref().map(drop).map_err(Clone::clone));
     }
     writer?.finish().await

@@ -1,9 +1,10 @@
-//! Keeps pages with old bytes from hiding or undoing a write.
+//! Keeps stale pages from hiding or undoing a write.
 //!
-//! The kernel drops the pages of a direct write before it sends it, and copies a buffered write into its pages. In both cases a
-//! program can have a page read again before the mount has the write, with the old bytes. If it changes that page through a
-//! mapping, the kernel later writes it back as a whole. So the mount has such pages dropped, and puts the bytes of the write into
-//! whatever is written back meanwhile.
+//! The kernel invalidates the pages of a direct write before it sends the write, and copies a buffered write
+//! into its pages. In both cases a program can fault a page in again, with the old bytes, before the write
+//! reaches the mount. If the program dirties that page through a mapping, the kernel later writes back the
+//! whole page. So the mount invalidates such pages, and patches the bytes of the write into any page that is
+//! written back meanwhile.
 
 use super::FileView;
 use bytes::Bytes;
@@ -14,16 +15,16 @@ use std::ops::Range;
 
 /// A buffered write reaches the mount within this time, so older reads may be forgotten.
 const READS_KEPT: Span = Span::from_ms(50);
-/// The number of a thread that the mount cannot see.
+/// The thread id in requests from threads that are invisible to the mount.
 const UNKNOWN_THREAD: u32 = 0;
 
-/// The writes in progress that replace data of one file, and the reads that can have overtaken one.
+/// The overwrites of one file that are in progress, and the page reads that may have overtaken a write.
 #[derive(Debug, Default)]
 pub(super) struct Overwrites {
     begun: u64,
-    /// The oldest first, with its number and its bytes. `None` stands for zeros.
+    /// The writes in progress, oldest first.
     running: Vec<(u64, Range<u64>, Option<Bytes>)>,
-    /// Those since the last buffered write. The kernel makes one such write at a time.
+    /// The reads since the last buffered write. The kernel sends one buffered write at a time.
     reads: VecDeque<PageRead>,
 }
 
@@ -33,27 +34,29 @@ struct PageRead {
     range: Range<u64>,
     thread: u32,
     began: Time,
-    /// `Pages::mark` after it.
+    /// The value of `Pages::mark` after this read.
     mark: u64,
     is_written_back: bool,
 }
 
-/// One of these writes. Call `FileView::must_drop_for` before and after it, and then `FileView::end_overwrite`.
+/// A write in progress that replaces existing data. Call `FileView::must_drop_for` before and after the
+/// write, and then `FileView::end_overwrite`.
 #[derive(Debug)]
 pub struct Overwrite {
     number: u64,
-    /// Where pages can have old bytes.
+    /// The range in which cached pages may be stale.
     range: Range<u64>,
-    /// The pages of so many requests are no longer in that range.
+    /// The `Pages::mark` up to which the pages in `range` have been invalidated.
     dropped: u64,
 }
 
-/// A buffered write that a read can have overtaken. Its pages have to be dropped.
+/// A buffered write that a read may have overtaken, so that its pages must be invalidated.
 #[derive(Debug)]
 pub struct Overtaken {
-    /// It has begun as a direct write does.
+    /// The write, registered as `begin_overwrite` registers a direct write.
     pub write: Overwrite,
-    /// Whether old bytes can have been written back over it. It has to be written again after the drop.
+    /// Whether stale bytes may have been written back over the write, which must then be repeated after the
+    /// invalidation.
     pub must_repeat: bool,
 }
 
@@ -67,7 +70,7 @@ impl Overwrites {
         self.reads.push_back(PageRead { range, thread, began: now, mark, is_written_back: false });
     }
 
-    /// No buffered write is on its way.
+    /// Forgets the recorded reads. Call this only when no buffered write is in flight.
     pub fn forget_reads(&mut self) {
         self.reads = VecDeque::new();
     }
@@ -80,19 +83,20 @@ impl Overwrites {
 }
 
 impl FileView {
-    /// Whether the kernel may have pages that a direct write at this offset makes old.
+    /// Whether the kernel may have pages that a direct write at this offset makes stale.
     pub fn has_pages_from(&self, offset: u64) -> bool {
         offset < self.visible && self.pages.has_any()
     }
 
-    /// A direct write begins, of zeros if it has no data. Returns `None` if it is behind the end, since the kernel writes
-    /// nothing back there.
+    /// Registers a direct write; without `data` it writes zeros. Returns `None` for a write beyond the end of
+    /// the file, since the kernel writes nothing back there.
     pub fn begin_overwrite(&mut self, range: Range<u64>, data: Option<Bytes>) -> Option<Overwrite> {
         let number = (range.start < self.visible).then(|| self.overwrites.begin(range.clone(), data))?;
         Some(Overwrite { number, range, dropped: self.pages.dropped_mark() })
     }
 
-    /// Reads find the data of a buffered write by this thread now. The thread's own reads cannot have overtaken it.
+    /// Checks whether a page read may have overtaken a buffered write that has just become visible. Reads by
+    /// the writing thread itself cannot have.
     pub fn check_buffered(&mut self, offset: u64, data: &[u8], thread: u32) -> Option<Overtaken> {
         let (range, dropped) = (offset..offset + data.len() as u64, self.pages.dropped_mark());
         let (mut stale, mut must_repeat) = (range.end..range.start, false);
@@ -112,18 +116,18 @@ impl FileView {
         Some(Overtaken { write: Overwrite { number, range: stale, dropped: 0 }, must_repeat })
     }
 
-    /// Where the kernel has to drop pages for this write now. The caller sees to that.
+    /// The range of pages that the caller must now invalidate for this write, if any.
     pub fn must_drop_for(&self, write: &mut Overwrite) -> Option<Range<u64>> {
         let mark = self.pages.mark();
         (std::mem::replace(&mut write.dropped, mark) < mark).then(|| write.range.clone())
     }
 
-    /// The write has ended, and no page has older bytes than it.
+    /// Unregisters a write, once no cached page is older than the write.
     pub fn end_overwrite(&mut self, write: &Overwrite) {
         self.overwrites.running.retain(|(number, ..)| *number != write.number);
     }
 
-    /// What to store of pages that the kernel writes back.
+    /// Patches the writes in progress into pages that the kernel writes back, and returns the bytes to store.
     pub fn written_back<'a>(&mut self, offset: u64, pages: &'a [u8]) -> Cow<'a, [u8]> {
         let (range, mut pages) = (offset..offset + pages.len() as u64, Cow::Borrowed(pages));
         for read in &mut self.overwrites.reads {

@@ -2,28 +2,28 @@
 
 use common::Serial;
 
-/// One state of a file's data. Each change that `fsync` or `close` has confirmed makes another one.
+/// Identifies one state of a file's data. Each change that `fsync` or `close` has confirmed yields a new
+/// version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Version {
     /// Modification time and change time, as the masters have them. Writes that are not reported yet do not count:
-    /// others may have written before them, and report that later.
+    /// other clients may have written before them, and report that later.
     pub times: (i64, i64),
-    /// In bytes.
     pub length: u64,
     /// The last sequence number of an open last chunk.
     pub serial: Serial,
 }
 
-/// A page is in the kernel's cache, and locked, before the mount hears of it. So a drop removes the pages of all
-/// requests that came before it.
+/// Counts page fills and invalidations. A page is in the kernel's cache, and locked, before its request
+/// reaches the mount. So an invalidation removes the pages of all earlier requests.
 #[derive(Debug, Default)]
 pub(super) struct Pages {
-    /// How many requests have filled pages, and how many of them came before the last complete drop.
+    /// How many requests have filled pages. `dropped` counts the requests before the last full invalidation.
     filled: u64,
     dropped: u64,
-    /// The same for the last drop of the page at the end.
+    /// How many requests came before the latest invalidation of the file's last page.
     dropped_last: u64,
-    /// No page is older than this.
+    /// No cached page is older than this version.
     version: Option<Version>,
 }
 
@@ -45,12 +45,13 @@ impl Pages {
         self.dropped_last = self.dropped_last.max(mark);
     }
 
-    /// For `dropped` and `dropped_last`, when a drop begins.
+    /// The current fill count. Take it when an invalidation begins, and pass it to `dropped` or
+    /// `dropped_last` afterwards.
     pub fn mark(&self) -> u64 {
         self.filled
     }
 
-    /// The mark of the last complete drop.
+    /// The mark of the last full invalidation.
     pub fn dropped_mark(&self) -> u64 {
         self.dropped
     }

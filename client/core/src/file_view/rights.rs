@@ -1,5 +1,5 @@
-//! Whether the kernel has the mode and owner of a file. It checks permissions with those that it has, also if it has just
-//! ignored newer ones.
+//! Tracks whether the kernel has the current mode and owner of a file. The kernel checks permissions against
+//! its cached values, even if it has just ignored a reply with newer values.
 
 use common::Time;
 
@@ -8,15 +8,15 @@ pub type Rights = (u32, u32, u32);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Delivery {
-    /// A notification may have voided the answer.
+    /// A notification may have made the kernel ignore the reply.
     Voided,
     OnItsWay,
-    /// The kernel has asked again since the answer, or has got the inode with it.
+    /// The kernel has sent another request since the reply, or the reply introduced the inode.
     #[default]
     Taken,
 }
 
-/// The rights in the last answer.
+/// The mode and owner in the last reply to the kernel, and whether the kernel has accepted them.
 #[derive(Debug, Default)]
 pub(super) struct ToldRights {
     rights: Option<Rights>,
@@ -26,7 +26,7 @@ pub(super) struct ToldRights {
 }
 
 impl ToldRights {
-    /// The kernel gets an answer for which it asked before this time.
+    /// Records a reply to a request that the kernel sent before `asked`.
     pub fn on_answer(&mut self, rights: Rights, asked: Time) {
         if self.rights.replace(rights).is_some_and(|last| last != rights) || self.delivery == Delivery::Voided
         {

@@ -1,5 +1,5 @@
-//! The one order in which the kernel learns that others have changed an open file: outdated pages go, then the length
-//! grows, then outdated attributes go.
+//! Refreshes the kernel's cache after other clients have changed an open file. The order is fixed: invalidate
+//! stale pages, raise the length, invalidate stale attributes.
 
 use super::{Cached, FileView, Measured, Version};
 use common::{Mutant, Time};
@@ -7,32 +7,34 @@ use common::{Mutant, Time};
 /// Whether the kernel has to be notified before it gets attributes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ShowingNeed {
-    /// It can take the latest length as it is.
+    /// The kernel can take the latest length without a notification.
     No,
-    /// It would get an old length otherwise.
+    /// Without a notification, the kernel would get a stale length.
     Yes,
-    /// The same, but it may also lack the mode or owner, and does not keep them if it was notified. So it is notified only for a
-    /// program that asks for the length. A check of permissions gets the new rights with the old length.
+    /// The kernel's length is stale, but it may also lack the mode or owner, which it ignores in a reply that
+    /// follows a notification. So notify only if the program wants the length. A permission check gets the
+    /// new mode and owner with the old length.
     IfLengthIsWanted,
 }
 
-/// What the mount has to do next.
+/// The next step of a `KernelRefresh`, which the mount performs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Have the kernel drop all pages and the attributes. It writes changed pages back first.
+    /// Invalidate all cached pages and the attributes. The kernel writes dirty pages back first.
     DropPages,
     /// Read the byte at this offset, and call `Showing::lacks_byte` if that fails.
     ReadByte(u64),
-    /// Store that byte in the kernel, which raises its length, and have the kernel drop the page again.
+    /// Store the byte just read in the page cache, which raises the kernel's length, and invalidate that page
+    /// again.
     StoreByte(u64),
-    /// Have the kernel drop the attributes.
+    /// Invalidate the cached attributes.
     DropAttributes,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Stage {
     New,
-    /// With `Pages::mark`.
+    /// Holds the `Pages::mark` from the start of the invalidation.
     DropsPages(u64),
     ReadsByte,
     LacksByte,
@@ -40,37 +42,40 @@ enum Stage {
     Done,
 }
 
-/// Brings the kernel up to date. Carry out each action of `FileView::advance` until there is none. The showings of one
-/// file must take turns: otherwise the byte of one could arrive after a program has seen the length of another.
+/// Brings the kernel's cache of a file up to date. Perform each action from `FileView::advance` until it
+/// returns `None`. Refreshes of one file must be serialised: otherwise the byte stored by one refresh could
+/// arrive after a program has seen the length of another.
 #[derive(Debug)]
 pub struct Showing {
-    /// What a program must see that opens or locks the file.
+    /// The attributes and version that a program must see after it opens or locks the file.
     current: Option<(Measured, Option<Version>)>,
     stage: Stage,
-    /// The length to show, which holds until `FileView::cuts` differs.
+    /// The length to give the kernel. Valid while `truncations` equals `FileView::truncations`.
     length: u64,
     cuts: u64,
 }
 
 impl Showing {
-    /// Before an answer to `stat`.
+    /// A refresh of the length alone, before the reply to `stat`.
     pub fn of_length() -> Showing {
         Showing { current: None, stage: Stage::New, length: 0, cuts: 0 }
     }
 
-    /// Before an answer to `open` or a lock. Afterwards, programs find this version or a later one.
+    /// A refresh before the reply to `open` or to a lock request. Afterwards, programs read this version or a
+    /// later one.
     pub fn of_version(found: Measured, version: Option<Version>) -> Showing {
         Showing { current: Some((found, version)), ..Showing::of_length() }
     }
 
-    /// The stores do not answer, or the file has been truncated. The kernel gets the length with its next question.
+    /// Records that the last byte could not be read: the stores do not reply, or the file was truncated. The
+    /// kernel gets the length with its next request.
     pub fn lacks_byte(&mut self) {
         self.stage = Stage::LacksByte;
     }
 }
 
 impl FileView {
-    /// The next action of a showing, after the last one was carried out.
+    /// Returns the next action of a refresh. The previous action must be complete.
     pub fn advance(&mut self, now: Time, showing: &mut Showing) -> Option<Action> {
         let has_acted = !matches!(showing.stage, Stage::New);
         let action = self.next_action(showing);
@@ -100,7 +105,7 @@ impl FileView {
                 self.pages_are_right(showing, true)
             }
             Stage::ReadsByte if self.may_store(showing) => {
-                // Answers carry the new length from here on. With the old one, they would take the store back.
+                // Replies carry the new length from here on: the old length would undo the stored byte.
                 self.visible = self.visible.max(showing.length);
                 (showing.stage, self.is_storing, self.cached) = (Stage::StoresByte, true, Cached::Nothing);
                 Some(Action::StoreByte(showing.length - 1))
@@ -131,7 +136,7 @@ impl FileView {
         self.length_is_right(showing)
     }
 
-    /// Whether the kernel may lack the length, and no program here can have changed the last byte.
+    /// Whether the kernel may lack the length, and no local program can have changed the last byte.
     fn may_store(&self, showing: &Showing) -> bool {
         if Mutant::StoreOverWrite.on() {
             return showing.length > 0;

@@ -1,12 +1,12 @@
-//! What a change of this mount concerns, as far as the request tells.
+//! Derives from a mutation which cache entries it affects.
 
 use super::NameIn;
 use common::FileId;
 use common::wire::client_master::{Mutation, NameChange};
 use common::wire::path::Route;
 
-/// The names that a change concerns, and the inodes whose attributes it changes. The masters answer for these while the
-/// change is under way. What else it has changed is in their answer.
+/// The names and inodes that a mutation affects, as far as the request shows. Lookups of these bypass the
+/// cache while the mutation is in flight. The masters' reply lists any further effects.
 pub fn concerned(mutation: &Mutation) -> (Vec<NameIn>, Vec<FileId>) {
     let (mut names, mut inodes) = (vec![], vec![]);
     let mut path = |path: &[u8]| {

@@ -1,5 +1,5 @@
-//! The names and attributes themselves: what each directory is known to contain, and from when on answers are new enough
-//! to be added.
+//! The storage of the name cache: the entries of each directory, the attributes of inodes, and the log times
+//! before which replies are too stale to cache.
 
 use crate::write_behind::Page;
 use common::wire::cache::MayCache;
@@ -8,55 +8,54 @@ use common::{ChunkHandle, FileId, Mutant, Time};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-/// With more names or inodes than this, all are forgotten. That is some 50 MB.
+/// With more names or inodes than this (about 50 MB), the cache is cleared.
 const NODES_MAX: usize = 200_000;
-/// After this many additions, they are counted.
+/// The size of the cache is checked after this many insertions.
 const COUNT_EVERY: usize = 1024;
-/// With more changes than this, the latest one counts for all names and inodes.
+/// Maximum size of `Tables::changes`. On overflow, the time of the latest change applies to all names and
+/// inodes.
 const CHANGES_MAX: usize = 4096;
 
-/// What the masters know of an inode.
+/// An inode as the masters have reported it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Known {
     /// The attributes. The length of a file whose last chunk is open may be out of date.
     pub attr: Attr,
     /// For a file: its last chunk, if that is open or the only one.
     pub chunk: Option<ChunkInfo>,
-    /// Whether it has no extended attributes. A listing tells that.
+    /// Whether the inode is known to have no extended attributes. Only listings report this.
     pub lacks_xattrs: bool,
     /// The log time at which this was read.
     pub read_ns: u64,
 }
 
 impl Known {
-    /// An entry of a listing.
+    /// Converts an entry of a directory listing.
     pub fn listed(entry: EntryPlus, read_ns: u64) -> Known {
         let EntryPlus { name: _, attr, chunk, has_xattrs } = entry;
         Known { attr, chunk, lacks_xattrs: !has_xattrs, read_ns }
     }
 }
 
-/// What a name leads to.
+/// The result of looking a name up in the cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Leads {
-    /// This inode.
     To(FileId),
-    /// Nothing: the name does not exist.
     Nowhere,
-    /// Only the masters know.
+    /// A cache miss: the masters have to look the name up.
     Unknown,
 }
 
 #[derive(Debug)]
 pub(super) struct Directory {
-    /// The attempt for the lease under which it is registered.
+    /// The lease attempt (`Names::attempt`) under which the directory is registered with the masters.
     pub attempt: u64,
-    /// The attributes that belong to this table have the same number.
+    /// The generation of this table. Cached attributes are valid only while they carry the same generation.
     table: u64,
     names: BTreeMap<Vec<u8>, Leads>,
-    /// All names up to this one were listed, so others before it do not exist.
+    /// How far the directory was listed. In that range, a name without an entry does not exist.
     listed: Option<Listed>,
-    /// How often the masters were asked for a name since the directory was last listed.
+    /// The number of cache misses since the directory was last listed.
     asked: usize,
     pub used: Time,
 }
@@ -85,7 +84,7 @@ impl Directory {
     }
 
     fn set(&mut self, name: &[u8], leads: Leads) {
-        // What `leads` returns without an entry needs none.
+        // Store no entry if `look_up` gives the same result without it.
         let is_default = match self.is_listed(name) {
             true => leads == Leads::Nowhere,
             false => leads == Leads::Unknown,
@@ -99,23 +98,23 @@ impl Directory {
 
 #[derive(Debug)]
 struct Node {
-    /// The registered directory to which the attributes belong, and the number of its table.
+    /// The registered directory with which the attributes are cached, and the generation of its table.
     home: (FileId, u64),
     known: Known,
-    /// The number of names of a file is right until then.
+    /// When the cached link count expires.
     until: Time,
 }
 
-/// The tables of all directories. Nothing here says whether they may be used at present.
+/// The cached directories and inodes. The caller checks that the lease is valid.
 #[derive(Debug, Default)]
 pub(super) struct Tables {
     pub directories: BTreeMap<FileId, Directory>,
     nodes: BTreeMap<FileId, Node>,
-    /// The number of the last table.
+    /// The last generation that was given to a directory's table.
     last: u64,
-    /// The log time from which on answers contain the last change of a name, or of an inode's attributes.
+    /// For each changed name or inode, the earliest log time at which a reply includes the change.
     changes: BTreeMap<(FileId, Option<Vec<u8>>), u64>,
-    /// The same for all that are not in `changes`.
+    /// The log time assumed for names and inodes that are missing from `changes`.
     changed_ns: u64,
     added: usize,
 }
@@ -123,7 +122,7 @@ pub(super) struct Tables {
 impl Tables {
     // --- answers ---------------------------------------------------------------------------------
 
-    /// What a name leads to, if the directory is registered under this attempt.
+    /// Looks a name up, if the directory is registered under this lease attempt.
     pub fn leads(&mut self, now: Time, attempt: u64, directory: FileId, name: &[u8]) -> Leads {
         match self.directories.get_mut(&directory).filter(|known| known.attempt == attempt) {
             Some(known) => {
@@ -134,7 +133,7 @@ impl Tables {
         }
     }
 
-    /// What is known of an inode, the directory to which that belongs, and until when it is right.
+    /// A cached inode, the directory with which it is cached, and its expiry time.
     pub fn node(&mut self, now: Time, attempt: u64, inode: FileId) -> Option<(&Known, FileId, Time)> {
         let node = self.nodes.get(&inode).filter(|node| now < node.until)?;
         let home = self.directories.get_mut(&node.home.0)?;
@@ -174,13 +173,13 @@ impl Tables {
         Some((page, false))
     }
 
-    /// The inodes to which the known names of a directory lead.
+    /// The inodes of a directory's cached entries.
     pub fn inodes_in(&self, directory: FileId) -> Vec<FileId> {
         let names = self.directories.get(&directory).into_iter().flat_map(|known| known.names.values());
         names.filter_map(|leads| if let Leads::To(inode) = leads { Some(*inode) } else { None }).collect()
     }
 
-    /// The masters have to be asked for a name. Returns how often that was necessary since the directory was last listed.
+    /// Counts a cache miss. Returns the number of misses since the directory was last listed.
     pub fn asks(&mut self, directory: FileId) -> usize {
         self.directories.get_mut(&directory).map_or(0, |known| {
             known.asked += 1;
@@ -193,7 +192,7 @@ impl Tables {
     /// The table of a directory that is registered under this attempt.
     fn directory(&mut self, now: Time, attempt: u64, directory: FileId) -> &mut Directory {
         if self.directories.get(&directory).is_some_and(|known| known.attempt != attempt) {
-            // Nobody has told what has changed there.
+            // The table dates from an earlier lease, and may have missed invalidations.
             self.directories.remove(&directory);
         }
         self.directories.entry(directory).or_insert_with(|| {
@@ -233,7 +232,7 @@ impl Tables {
         }
     }
 
-    /// Adds entries of a directory: all that follow the name `after`, up to the last one of them, or to the end.
+    /// Caches a page of a listing. The attributes of files with several links expire at `linked_until`.
     pub fn add_page(
         &mut self,
         (now, attempt, linked_until): (Time, u64, Time),
@@ -253,7 +252,7 @@ impl Tables {
         };
         let first = if after.is_empty() { Bound::Unbounded } else { Bound::Excluded(after.to_vec()) };
         let range = (first, end.clone());
-        // What has changed since then is known better, or unknown.
+        // Names that have changed since the page was read keep their current state in the cache.
         let changed = self.changes.range((directory, Some(vec![]))..(FileId(directory.0 + 1), None));
         let changed = changed.filter(|((_, name), at)| **at > read_ns && name.is_some());
         let changed: Vec<Vec<u8>> = changed.filter_map(|((_, name), _)| name.clone()).collect();
@@ -276,7 +275,7 @@ impl Tables {
         }
         known.names.extend(entries.iter().map(|(name, known)| (name.clone(), Leads::To(known.attr.file))));
         before.into_iter().for_each(|(name, leads)| known.set(&name, leads));
-        // The data of some files changes without their attributes.
+        // A file that is being overwritten in place changes its data without changing its attributes.
         let is_steady = |attr: &Attr| attr.kind != FileKind::File || attr.device & OVERWRITING == 0;
         let has_home = |attr: &Attr| attr.kind != FileKind::Directory && is_steady(attr);
         for (_, known) in entries.iter().filter(|(_, known)| has_home(&known.attr)) {
@@ -301,7 +300,8 @@ impl Tables {
 
     // --- changes ---------------------------------------------------------------------------------
 
-    /// A name or, without one, the attributes of an inode have changed. Answers contain that from this log time on.
+    /// Invalidates a name or, without `name`, the attributes of inode `at`. Replies read before the log time
+    /// `from_ns` are stale.
     pub fn changed(&mut self, at: FileId, name: Option<&[u8]>, from_ns: u64) {
         match name {
             Some(name) => {
@@ -319,7 +319,8 @@ impl Tables {
         *last = from_ns.max(*last);
     }
 
-    /// A file's last chunk is sealed at this length. Each later change of the file takes its entry away first.
+    /// Records that a file's last chunk was sealed at this length. Any later change of the file invalidates
+    /// the entry first.
     pub fn sealed(&mut self, file: FileId, handle: ChunkHandle, length: u64) {
         let Some(Known { attr, chunk, .. }) = self.nodes.get_mut(&file).map(|node| &mut node.known) else {
             return;
@@ -337,7 +338,7 @@ impl Tables {
         self.nodes.remove(&inode);
     }
 
-    /// Others change a directory often: keeps only what paths through it need.
+    /// Evicts all entries of a hot directory except its subdirectories, which path resolution needs.
     pub fn keep_subdirectories(&mut self, directory: FileId) {
         let Some(known) = self.directories.get_mut(&directory) else { return };
         self.last += 1;
@@ -357,7 +358,8 @@ impl Tables {
         }
     }
 
-    /// Forgets everything, also which answers would be outdated: the masters can have been restored from a backup.
+    /// Clears everything, including the log times of changes: the masters may have been restored from a
+    /// backup.
     pub fn forget_all(&mut self) {
         *self = Tables { last: self.last, ..Tables::default() };
     }

@@ -71,7 +71,7 @@ fn poll(names: &mut Names, ms: u64) -> CachePoll {
     }
 }
 
-/// The masters have the mount drop something at log time 6.
+/// Delivers an invalidation that the masters sent at log time 6.
 fn receive(names: &mut Names, ms: u64, drop: CacheDrop) -> Vec<KernelDrop> {
     let request = CacheRequest::Poll(poll(names, ms));
     let reply = CacheReply::Renewed { left_ns: LEASE.0, known_ns: 6, directories: 100, drops: vec![drop] };

@@ -1,16 +1,17 @@
-//! What the kernel was told of names and attributes, and may still use.
+//! Tracks the names and attributes that the kernel got in replies, and may still have in its cache.
 
 use super::{KernelDrop, NameIn};
 use common::{FileId, Span, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// With more of this than twice what was left the last time, what the kernel does not use any more is forgotten.
+/// Expired entries are pruned when the number of entries has doubled since the last pruning, and is at least
+/// this.
 const TOLD_MIN: usize = 1024;
-/// An answer has reached the kernel after this time, unless the whole machine stands still.
+/// A reply reaches the kernel within this time, unless the whole machine stalls.
 const ON_ITS_WAY: Span = Span::from_ms(50);
 
-/// The kernel counts the time of an answer from when the program that asked runs again. So answers are remembered for this
-/// much longer.
+/// The kernel starts a reply's timeout only when the calling program runs again. So replies are remembered
+/// this much longer.
 const SLOW_PROGRAM: Span = Span::from_ms(2000);
 
 /// The last answer to the kernel about a name or an inode.
@@ -21,13 +22,13 @@ struct Answer {
     until: Time,
 }
 
-/// All such answers.
+/// The latest reply about each name and inode that the kernel may still cache.
 #[derive(Debug, Default)]
 pub(super) struct Told {
     names: BTreeMap<NameIn, Answer>,
     /// Attributes, and the directory with which they are cached.
     inodes: BTreeMap<FileId, (FileId, Answer)>,
-    /// The inodes by that directory.
+    /// An index of `inodes`, as pairs of directory and inode.
     homes: BTreeSet<(FileId, FileId)>,
     last: u64,
     left: usize,
@@ -46,14 +47,14 @@ impl Told {
         (until > now).then_some(Answer { number: self.last, at: now, until })
     }
 
-    /// The kernel gets a name now, and may use it until then.
+    /// Records that the kernel may cache a name up to `until`.
     pub fn add_name(&mut self, now: Time, place: NameIn, until: Time) {
         if let Some(answer) = self.answer(now, until) {
             self.names.insert(place, answer);
         }
     }
 
-    /// The same for the attributes of an inode.
+    /// Records that the kernel may cache the attributes of an inode up to `until`.
     pub fn add_attr(&mut self, now: Time, inode: FileId, home: FileId, until: Time) {
         if let Some(answer) = self.answer(now, until) {
             if let Some((before, _)) = self.inodes.insert(inode, (home, answer)) {
@@ -63,7 +64,7 @@ impl Told {
         }
     }
 
-    /// The kernel has dropped a name by itself.
+    /// Records that the kernel has evicted a name by itself.
     pub fn forget_name(&mut self, place: &NameIn) {
         self.names.remove(place);
     }
@@ -73,7 +74,7 @@ impl Told {
         self.names.get(place).map(|answer| answer.until).filter(|until| *until > now)
     }
 
-    /// What the kernel has to drop of these names and inodes.
+    /// Builds an invalidation for those of the names and inodes that the kernel still caches.
     pub fn drop(&self, now: Time, number: u64, names: Vec<NameIn>, inodes: Vec<FileId>) -> KernelDrop {
         let mut drop = KernelDrop {
             number,
@@ -100,8 +101,9 @@ impl Told {
         drop
     }
 
-    /// The same for a change by others, with what a slow program may have received only now. The kernel holds the lock of the
-    /// directory until then, so the expiry of the name waits for it.
+    /// Like `invalidation`, for a change by another client: also covers timed-out replies, which a slow
+    /// program may have received only now. The kernel holds the directory's lock until the program has the
+    /// reply, so the expiry of the name waits for that.
     pub fn drop_late(&self, now: Time, number: u64, names: Vec<NameIn>, inodes: Vec<FileId>) -> KernelDrop {
         let mut drop = self.drop(now, number, names.clone(), vec![]);
         drop.expired = names.into_iter().filter(|place| !drop.names.contains(place)).collect();
@@ -116,7 +118,8 @@ impl Told {
         }
     }
 
-    /// Adds all names in a directory, which stay right for now, and all inodes whose attributes are cached with it.
+    /// Adds to an invalidation all names in a directory, which only need revalidating, and all inodes that
+    /// are cached with the directory.
     pub fn add_directory(&self, drop: &mut KernelDrop, directory: FileId) {
         for (place, answer) in self.names.range((directory, vec![])..(FileId(directory.0 + 1), vec![])) {
             drop.until = drop.until.max(answer.until);
@@ -128,7 +131,7 @@ impl Told {
         }
     }
 
-    /// The kernel has dropped this. It may have got a later answer since.
+    /// Forgets the entries that the kernel has invalidated, unless it has got a newer reply for them since.
     pub fn dropped(&mut self, drop: &KernelDrop) {
         for place in drop.names.iter().chain(&drop.expired) {
             if self.names.get(place).is_some_and(|answer| answer.number <= drop.last) {

@@ -108,8 +108,8 @@ impl WriteBehind {
         }
     }
 
-    /// Changes attributes. `known` are those that the caller has just got from the masters, if this mount does not
-    /// know them better.
+    /// Changes attributes. `known` holds attributes freshly fetched from the masters, which are used if the
+    /// local copy may be stale.
     pub fn set_attr(
         &mut self,
         inode: FileId,
@@ -183,7 +183,7 @@ impl WriteBehind {
         (node.directory == directory || Mutant::LinkedElsewhere.on()).then_some(node.attr.links)
     }
 
-    /// Gives such a file another name in its directory, as `git` does with each object. The masters must know
+    /// Hard-links a locally created file within its directory, as `git` does with each object. The masters must know
     /// `Feature::WideDelegations`.
     pub fn link(&mut self, file: FileId, place: Place, now: Time, now_ns: i64) -> Local<Attr> {
         if let Some(refused) = self.cannot_create(&place, now) {
@@ -206,7 +206,7 @@ impl WriteBehind {
         self.queue.push(Change { time_ns: 0, kind: ChangeKind::Discard { file } }, &[], now);
     }
 
-    /// Why an inode cannot be removed here, if so.
+    /// The result to return if an inode cannot be removed locally, or `None` if it can.
     fn cannot_remove<T>(&mut self, inode: FileId, is_directory: bool, now: Time) -> Option<Local<T>> {
         let Some(node) = self.tables.node(inode) else { return Some(Local::NotHere) };
         let (kind, links) = (node.attr.kind, node.attr.links);
@@ -243,7 +243,7 @@ impl WriteBehind {
         };
         let Some(node) = self.tables.node(inode) else { return Local::NotHere };
         let is_directory = node.attr.kind == FileKind::Directory;
-        // The masters check that no directory is moved into itself, and that another quota has room.
+        // The masters check that no directory is moved into itself, and that the target's quota has space.
         let moves_tree = is_directory && from.directory != to.directory;
         let quota = |place: &Place| self.tables.directory(place.directory).map(|known| known.quota);
         if moves_tree || quota(&from) != quota(&to) || !is_directory && node.attr.links != 1 {

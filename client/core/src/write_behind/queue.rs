@@ -8,9 +8,9 @@ use common::wire::delegation::{
 use common::{FileId, Mutant, Span, Time};
 use std::collections::{BTreeMap, VecDeque};
 
-/// A batch waits this long for further changes, unless somebody waits for it.
+/// How long a batch collects further changes, unless a caller waits for the flush.
 const GATHER: Span = Span::from_ms(20);
-/// A new file that is still open after this time gets its name with the bytes that it has.
+/// A new file that is still open after this time is sent to the masters without waiting for its `close`.
 const OPEN_WAIT: Span = Span::from_ms(100);
 /// Programs wait while the oldest change is older than this.
 const AGE_MAX: Span = Span::from_ms(1000);
@@ -24,60 +24,58 @@ pub(super) struct Queue {
     in_flight: usize,
     /// Number of the last batch.
     batch: u64,
-    /// For each inode that a queued change concerns: the last such change.
+    /// For each inode that queued changes affect, the number of the last such change.
     last_of: BTreeMap<FileId, u64>,
     /// New inodes that the masters do not know.
     uncreated: BTreeMap<FileId, Uncreated>,
-    /// The sum of their lengths.
+    /// The total length of the files in `uncreated`.
     bytes: u64,
 }
 
 #[derive(Debug)]
 struct Uncreated {
-    /// The change that creates it.
+    /// The number of the change that creates the inode.
     change: u64,
-    /// The state of its bytes, if it has a chunk.
+    /// The state of the file's data, if the file has a chunk.
     bytes: Option<Bytes>,
-    /// The end of what was written to it, up to `UNSENT_BYTES_MAX`.
+    /// The highest offset written, capped at `UNSENT_BYTES_MAX`.
     length: u64,
-    /// Whether it gets the group of its directory, whatever the change says.
+    /// Whether the inode inherits the group of its (setgid) directory, whatever group the change names.
     gets_group: bool,
-    /// The last change of its attributes that follows.
+    /// The number of the last queued `SetAttr` for the inode.
     attributes: Option<u64>,
-    /// How many closes there were whose bytes are still being sent. A program can open
-    /// the file again meanwhile.
+    /// The number of closes whose data is still being flushed. A program can reopen the file meanwhile.
     closes: u32,
-    /// The greatest length that one of them has found. The name is sent before a truncation.
+    /// The greatest length at any close. The file cannot have shrunk: its name is sent before a truncation.
     closed_length: u64,
-    /// How many handles there are through which programs can write to it.
+    /// The number of writable handles.
     writers: u32,
-    /// The change that removes its name again.
+    /// The number of the queued change that unlinks the inode again.
     removal: Option<u64>,
-    /// Whether stores have refused bytes of it. That does not matter if it is removed.
+    /// Whether stores have refused data of the file, which is harmless if the file is removed.
     is_refused: bool,
     /// Whether the change was sent with the final length.
     is_complete: bool,
 }
 
-/// The bytes of a new file.
+/// How far the data of a new file has been flushed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Bytes {
     /// A program may still write.
     Open,
-    /// They are being sent.
+    /// The file is closed, and its data is being flushed.
     Closing,
-    /// All replicas have them.
+    /// All replicas have the data.
     Durable { length: u64 },
 }
 
-/// A file that has got its name.
+/// A new file whose name the masters have just committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Named {
-    /// The file.
     pub file: FileId,
     /// Whether the masters do not know its final length yet.
     pub is_open: bool,
-    /// Whether they were asked to seal its last chunk.
+    /// Whether the batch asked the masters to seal the file's last chunk.
     pub is_sealed: bool,
 }
 
@@ -107,7 +105,7 @@ impl Queue {
         }
     }
 
-    /// The last change creates this inode.
+    /// Records that the most recently queued change creates this inode.
     pub fn set_created(&mut self, inode: FileId, bytes: Option<Bytes>, gets_group: bool) {
         let change = self.last();
         let new = Uncreated {
@@ -126,7 +124,7 @@ impl Queue {
         self.uncreated.insert(inode, new);
     }
 
-    /// The last change removes the name of this inode.
+    /// Records that the most recently queued change unlinks this inode.
     pub fn set_removed(&mut self, inode: FileId) {
         let last = self.last();
         if let Some(new) = self.uncreated.get_mut(&inode) {
@@ -146,19 +144,19 @@ impl Queue {
         self.uncreated.get(&inode).is_some_and(|new| new.bytes.is_none())
     }
 
-    /// Whether the change that creates a file waits, and can still be changed.
+    /// Whether the change that creates a file is still queued, and can be amended.
     pub fn has_unsent_name(&self, file: FileId) -> bool {
         self.uncreated.get(&file).is_some_and(|new| new.bytes.is_some() && !self.is_in_flight(new.change))
     }
 
-    /// A program has got or released a handle through which it can write to a new file.
+    /// Adjusts the number of writable handles of a new file.
     pub fn count_writer(&mut self, file: FileId, by: i32) {
         if let Some(new) = self.uncreated.get_mut(&file) {
             new.writers = new.writers.saturating_add_signed(by);
         }
     }
 
-    /// The bytes of a closed file are being sent.
+    /// Records that the flush of a closed file has begun.
     pub fn begin_close(&mut self, file: FileId) {
         if let Some(new) = self.uncreated.get_mut(&file) {
             new.bytes = Some(Bytes::Closing);
@@ -188,13 +186,13 @@ impl Queue {
         let Some(new) = self.uncreated.get_mut(&file) else { return };
         new.closed_length = new.closed_length.max(length);
         let length = new.closed_length;
-        // Otherwise, a program has opened it again.
+        // `end_close` returns `false` if a program has reopened the file.
         if self.end_close(file) {
             self.set_bytes(file, Bytes::Durable { length });
         }
     }
 
-    /// The bytes of one close were sent. Returns whether that are all bytes of the file.
+    /// Ends the flush for one close. Returns whether all data of the file is now flushed.
     pub fn end_close(&mut self, file: FileId) -> bool {
         let Some(new) = self.uncreated.get_mut(&file) else { return false };
         new.closes = new.closes.saturating_sub(1);
@@ -224,8 +222,8 @@ impl Queue {
         self.changes.get_mut(at).map(|(_, change)| change)
     }
 
-    /// Adds new attributes to the change that names a new file, if that waits. Returns those that need a change of their
-    /// own.
+    /// Merges new attributes into the change that names a new file, if that change is still queued. Returns
+    /// the attributes that need a separate change.
     pub fn merge(&mut self, inode: FileId, set: AttrChange, time_ns: i64) -> Option<AttrChange> {
         let Some(Change { kind: ChangeKind::Name { atime_ns, mtime_ns, .. }, .. }) = self.creation(inode)
         else {
@@ -268,14 +266,14 @@ impl Queue {
         }
     }
 
-    /// Sets the change time of a new file whose name waits.
+    /// Sets the change time of a new file whose creation is still queued.
     fn set_ctime(&mut self, file: FileId, time_ns: i64) {
         if let Some(Change { kind: ChangeKind::Name { ctime_ns, .. }, .. }) = self.creation(file) {
             *ctime_ns = time_ns;
         }
         let attributes = self.uncreated.get(&file).and_then(|new| new.attributes);
         if let Some(change) = attributes.and_then(|change| self.waiting(change)) {
-            // The masters take this for the change time.
+            // The masters use the time of a `SetAttr` as the inode's ctime.
             change.time_ns = time_ns;
         }
     }
@@ -314,7 +312,8 @@ impl Queue {
     /// also removes it: after a crash between two batches, the file would be there without its bytes.
     fn ready(&self, urgent: bool, now: Time) -> usize {
         let (mut ready, mut size) = (0, 0);
-        // The batch must reach this far, and whether bytes of the files in it are on their way.
+        // `until` is the minimum size of the batch; `is_flushing` is whether data of its files is still in
+        // flight.
         let (mut until, mut bytes_come) = (0, false);
         for (count, (at, change)) in (1..).zip(&self.changes) {
             size += change.size();
@@ -354,7 +353,8 @@ impl Queue {
                 new.is_complete = new.removal.is_some();
                 if let Some(Bytes::Durable { length: durable }) = new.bytes {
                     (*length, new.is_complete) = (durable, true);
-                    // The primary does not learn of this seal, and would acknowledge bytes behind it.
+                    // Seal only without writers: the primary does not learn of this seal, and would
+                    // acknowledge writes beyond it.
                     if new.writers == 0 || Mutant::SealedUnderWriter.on() {
                         *mode |= NAME_SEALS;
                     }

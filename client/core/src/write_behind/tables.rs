@@ -18,14 +18,15 @@ const NODES_LIMIT: usize = 2 * NODES_MAX;
 /// Larger directories are requested only when a program changes them.
 pub const EARLY_ENTRIES_MAX: u64 = 256;
 
-/// Names in the masters' order, what is known of each, and whether more follow.
+/// One page of a listing: entries in the masters' order, and whether more follow.
 pub type Page<T> = (Vec<(Vec<u8>, T)>, bool);
 
 #[derive(Debug, Default)]
 pub(super) struct Tables {
     directories: BTreeMap<FileId, Directory>,
     nodes: BTreeMap<FileId, Node>,
-    /// Directories whose delegation is being requested, and since when another client needs them already.
+    /// Directories whose delegation is being requested, each with the time of a recall that has overtaken the
+    /// reply.
     requested: BTreeMap<FileId, Option<Time>>,
     /// Directories that the masters want back, but that have no table, and since when: the answer to the
     /// request was lost, or the directory was removed here.
@@ -40,24 +41,25 @@ pub(super) struct Directory {
     pub policy: Policy,
     /// The nearest directory with a quota.
     pub quota: Option<FileId>,
-    /// Whether it has to be returned.
+    /// Whether the delegation must be returned.
     is_recalled: bool,
-    /// Since when another client needs it.
+    /// When the masters first recalled the directory for another client.
     wanted: Option<Time>,
     /// When the table was made.
     pub since: Time,
     used: Time,
 }
 
-/// An inode.
 #[derive(Debug)]
 pub(super) struct Node {
-    /// The directory in which it has a name. A directory that is delegated itself need not have one here.
+    /// The parent directory. A delegated directory whose parent is unknown here refers to itself.
     pub directory: FileId,
     pub attr: Attr,
-    /// Whether no other client can have changed the attributes. Others may have an existing file open.
+    /// Whether `attr` is certainly current. Not so for a file that predates the delegation: another client
+    /// may have it open.
     pub is_exact: bool,
-    /// Whether they are from the masters' list, and only writes of other clients can have changed them since.
+    /// Whether `attr` comes from the masters' listing, and only writes by other clients can have changed it
+    /// since.
     pub is_as_listed: bool,
 }
 
@@ -73,14 +75,15 @@ impl Tables {
         self.directories.get(&directory)
     }
 
-    /// The directory, unless another client needs it. It counts as used.
+    /// Returns the directory and marks it as used, unless it was recalled.
     pub fn usable(&mut self, directory: FileId, now: Time) -> Option<&mut Directory> {
         let known = self.directories.get_mut(&directory).filter(|known| !known.is_recalled)?;
         known.used = now;
         Some(known)
     }
 
-    /// Whether a directory can be requested: not while it is here, or on its way back to the masters.
+    /// Registers a request for a delegation. Returns `false` if the directory is already held, requested or
+    /// being returned.
     pub fn begin_request(&mut self, directory: FileId) -> bool {
         let is_free = !self.directories.contains_key(&directory)
             && !self.unknown.contains_key(&directory)
@@ -123,14 +126,14 @@ impl Tables {
                 used: now,
             },
         );
-        // It may have got another name here since the masters answered.
+        // The directory may have been renamed locally since the masters replied.
         let known = self.nodes.get(&directory).map(|node| (node.directory, node.attr.ctime_ns));
         let (parent, ctime_ns) = known.unwrap_or((directory, attr.ctime_ns));
         let ctime_ns = ctime_ns.max(attr.ctime_ns);
         self.nodes.insert(directory, Node::exact(parent, Attr { ctime_ns, ..attr }));
     }
 
-    /// Adds what the masters have told about an entry.
+    /// Adds an inode from the masters' listing of a directory.
     fn add_node(&mut self, directory: FileId, attr: Attr) {
         let is_file = attr.kind == FileKind::File;
         let is_held = self.directories.contains_key(&attr.file);
@@ -145,7 +148,7 @@ impl Tables {
         }
     }
 
-    /// A new directory of this mount: nobody else knows it.
+    /// Adds a locally created directory, which counts as delegated since no other client knows it.
     pub fn add_child_directory(&mut self, parent: FileId, directory: FileId, now: Time) {
         let Directory { policy, quota, .. } = &self.directories[&parent];
         let new = Directory {
@@ -170,7 +173,7 @@ impl Tables {
         }
         let above = self.nodes.get(&directory).map(|node| node.directory);
         match above.is_some_and(|above| above != directory && self.directories.contains_key(&above)) {
-            // Its name is in a directory that stays.
+            // The parent stays delegated, and still needs the inode.
             true => self.forget_attr(directory),
             false => drop(self.nodes.remove(&directory)),
         }
@@ -195,7 +198,7 @@ impl Tables {
         }
     }
 
-    /// Since when another client needs a directory that is not returned yet.
+    /// The time of the oldest recall that is still outstanding.
     pub fn wanted_since(&self) -> Option<Time> {
         let known = self.directories.values().filter_map(|known| known.wanted);
         known.chain(self.unknown.values().copied()).min()
@@ -226,7 +229,7 @@ impl Tables {
         self.nodes.get(&inode)
     }
 
-    /// For each change of an inode by this mount.
+    /// Returns an inode for a local change, after which it no longer matches the masters' listing.
     pub fn node_mut(&mut self, inode: FileId) -> Option<&mut Node> {
         let node = self.nodes.get_mut(&inode)?;
         node.is_as_listed = false;
@@ -239,7 +242,8 @@ impl Tables {
     }
 
     pub fn entry(&self, directory: FileId, name: &[u8]) -> Entry {
-        // Each directory has the snapshots, but no listing. The masters say why other names are not allowed.
+        // The snapshot directory exists everywhere, but is in no listing. Invalid names are left to the
+        // masters, which give the reason.
         if name == SNAPSHOT_DIR || !is_name(name) {
             return Entry::Unknown;
         }
@@ -251,7 +255,7 @@ impl Tables {
     }
 
     /// Up to `limit` names of a delegated directory after this one, in the masters' order, and whether more follow. `None`
-    /// if the masters know one of them better.
+    /// if one of the names must be looked up at the masters.
     pub fn names_after(&self, directory: FileId, after: &[u8], limit: usize) -> Option<Page<FileId>> {
         let entries = &self.directories.get(&directory)?.entries;
         let mut rest = entries.range::<[u8], _>((Bound::Excluded(after), Bound::Unbounded));
@@ -260,7 +264,8 @@ impl Tables {
         Some((names, rest.next().is_some()))
     }
 
-    /// Directories in these delegated ones that are not delegated, and not too large to request them early.
+    /// The subdirectories of these delegated directories that are small enough to request their delegation in
+    /// advance.
     pub fn directories_below(&self, directories: &[FileId]) -> Vec<FileId> {
         let entries = directories.iter().filter_map(|directory| self.directories.get(directory));
         let inodes = entries.flat_map(|known| known.entries.values().flatten().copied());
@@ -312,7 +317,7 @@ impl Tables {
         attr
     }
 
-    /// A directory has got or lost an entry.
+    /// Updates a directory's entry count, link count and times after an entry was added or removed.
     fn count(&mut self, directory: FileId, by: i64, is_directory: bool, time_ns: i64) {
         let attr = &mut self.nodes.get_mut(&directory).expect("a delegated directory has attributes").attr;
         attr.count = attr.count.saturating_add_signed(by);
@@ -327,16 +332,16 @@ impl Tables {
         if let Some(inode) = known.entries.insert(name.to_vec(), None).flatten()
             && !self.directories.contains_key(&inode)
         {
-            // Nothing would remove it when the directory is returned.
+            // Without its entry, the inode would leak when the directory is returned.
             self.nodes.remove(&inode);
         }
         self.forget_attr(directory);
     }
 
-    /// An inode has got another name at the masters.
+    /// Records a hard link that was created at the masters.
     pub fn linked(&mut self, inode: FileId) {
         if let Some(node) = self.node_mut(inode) {
-            // Nobody knows here when it has only one again.
+            // Zero means unknown: this mount does not learn when the link count returns to 1.
             (node.is_exact, node.attr.links) = (false, 0);
         }
     }

@@ -1,4 +1,4 @@
-//! Changes and finds where a file ends, and where it has holes.
+//! Operations on the size and the holes of an open file: truncate, extend, seek, zero and clone.
 
 use super::{OpenFile, State};
 use crate::layout::clones::may_clone;
@@ -40,7 +40,8 @@ impl OpenFile {
             Some(seen) => seen,
             None => self.client.truncate(&inode_path(self.file), length).await?,
         };
-        // Only now does the time of the truncation stand for earlier writes. If it fails, they need their report.
+        // The truncation's mtime supersedes that of earlier writes only now. Had it failed, these writes
+        // would still need their report.
         (state.written, state.overwrote, state.made) = (None, false, Some(Instant::now()));
         state.layout = seen.layout.clone().map(Arc::new);
         state.bump_version();
@@ -81,7 +82,7 @@ impl OpenFile {
         check_writable(self.file)?;
         let mut state = self.state.lock().await;
         self.drain(&mut state).await?;
-        // Others may have truncated the file.
+        // Another client may have truncated the file.
         state.layout = None;
         if self.layout(&mut state).await?.len() < length {
             state.appender = None;
@@ -124,7 +125,7 @@ impl OpenFile {
             let whole: Vec<ChunkInfo> = layout.chunks().iter().filter(is_whole).cloned().collect();
             (state.layout, state.appender) = (None, None);
             let punched = self.client.inner.layouts.punch(self.file, &whole).await;
-            // An answer from before this does not count any more.
+            // Lookups from before the punch are stale.
             state.bump_version();
             punched?;
             self.mark_written(&mut state);
@@ -179,7 +180,8 @@ impl OpenFile {
             } else {
                 let cloned =
                     self.client.inner.layouts.clone_chunk(&chunk, source.snapshot(), self.file, at).await;
-                // If this failed, its outcome is unknown. Also, an empty chunk before the new one is removed.
+                // Discard the layout in any case: a failed clone has an unknown outcome, and a successful
+                // clone removes an empty last chunk.
                 state.layout = None;
                 state.bump_version();
                 if cloned?.is_none() {
@@ -192,7 +194,8 @@ impl OpenFile {
         Ok(done)
     }
 
-    /// Whether the file ends at `at` with a sealed chunk. If it is shorter, it is extended with a hole.
+    /// Makes the file end at `at` with a sealed chunk, adding a hole if it is shorter. Returns `false` if the
+    /// file is longer.
     async fn ends(&self, state: &mut State, at: u64) -> Result<bool> {
         let deadline = self.client.inner.masters.deadline();
         loop {

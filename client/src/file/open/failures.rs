@@ -1,19 +1,19 @@
-//! Errors of writes that were reported as done. As on local file systems, each user of a file is told of one.
-//! If it went only to the first who asks, one program could take it from another that has to know it.
+//! Deferred errors of writes that have already returned success. As on local file systems, every handle of
+//! the file gets each error. If only the first caller got it, one program could consume an error that another
+//! program needs.
 
 use crate::{Error, Result};
 use std::sync::Mutex;
 
-/// The errors of a file that one of its users knows.
+/// A cursor into a file's deferred write errors: how many of them a handle has already seen.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KnownErrors(u64);
 
 impl KnownErrors {
-    /// For a user who needs to know none.
+    /// A cursor past all errors, for a handle that is not interested in them.
     pub const ALL: KnownErrors = KnownErrors(u64::MAX);
 }
 
-/// The errors of a file.
 #[derive(Default)]
 pub(super) struct Failures(Mutex<State>);
 
@@ -22,14 +22,15 @@ struct State {
     /// Number of errors so far.
     count: u64,
     last: Option<Error>,
-    /// Whether a user was told of the last one.
+    /// Whether the last error was returned to any caller.
     is_told: bool,
-    /// What `OpenFile::sync` has returned.
+    /// The errors that `OpenFile::sync` has already returned.
     by_sync: KnownErrors,
 }
 
 impl Failures {
-    /// Records an error. Until somebody was told of it, those that follow belong to it.
+    /// Records an error. While an earlier error is undelivered, later errors count as its consequences, and
+    /// are ignored.
     pub fn add(&self, error: Error) {
         let mut state = self.0.lock().expect("never poisoned");
         if state.last.is_none() || state.is_told {
@@ -38,7 +39,7 @@ impl Failures {
         }
     }
 
-    /// Returns the last error, unless it is known.
+    /// Returns the last error and marks it as delivered, unless `known` covers it.
     pub fn since(&self, known: KnownErrors) -> Result<()> {
         let mut state = self.0.lock().expect("never poisoned");
         match &state.last {
@@ -51,24 +52,25 @@ impl Failures {
         }
     }
 
-    /// The same, but nobody counts as told.
+    /// Like `since`, without marking the error as delivered.
     pub fn peek(&self, known: KnownErrors) -> Option<Error> {
         let state = self.0.lock().expect("never poisoned");
         state.last.clone().filter(|_| known.0 < state.count)
     }
 
-    /// Whether there are other errors than these.
+    /// Whether an error has occurred after `known`.
     pub fn has_new(&self, known: KnownErrors) -> bool {
         known.0 < self.0.lock().expect("never poisoned").count
     }
 
-    /// The errors that somebody was told of. A new user is told of the others, too.
+    /// The cursor after all delivered errors. A new handle starts here, so that it still gets an undelivered
+    /// error.
     pub fn told(&self) -> KnownErrors {
         let state = self.0.lock().expect("never poisoned");
         KnownErrors(state.count - u64::from(state.last.is_some() && !state.is_told))
     }
 
-    /// What `take` has returned.
+    /// The cursor after the errors that `take` has returned.
     pub fn taken(&self) -> KnownErrors {
         self.0.lock().expect("never poisoned").by_sync
     }

@@ -1,5 +1,6 @@
-//! Gets the chunks for a write before its data is taken. So a program learns of a full cluster or a used-up quota from
-//! `write`, and not from `close`, which most programs do not check. And the refused write has changed nothing.
+//! Allocates the chunks for a write before its data is buffered. So a program gets the error for a full
+//! cluster or an exhausted quota from `write`, not from `close`, which most programs do not check. A refused
+//! write also changes nothing.
 
 use super::{OpenFile, State};
 use crate::Result;
@@ -11,7 +12,7 @@ use std::ops::Range;
 use std::time::Instant;
 
 impl State {
-    /// Whether a write that ends at this offset needs another chunk, which must exist before data is taken.
+    /// Whether a write that ends at this offset needs another chunk, which must exist before data is buffered.
     pub(super) fn lacks_room(&self, end: u64) -> bool {
         let Some(layout) = self.layout.as_ref().filter(|_| self.gathered.is_empty()) else { return false };
         end > layout.len() && layout.chunks().last().is_none_or(|last| last.config.sealed.is_some())
@@ -48,8 +49,9 @@ impl OpenFile {
         Ok(state.room_at(offset).map_or(len, |room| room.min(len as u64) as usize))
     }
 
-    /// Adds the chunks that a range lacks, up to the first open one: that has to be full before another can follow. No
-    /// data may be collected, since it could lie between the end of the file and the range.
+    /// Allocates the missing chunks of a range, up to the first open chunk, which must fill up before another
+    /// can follow. The write buffer must be empty, since its data could lie between the end of the file and
+    /// the range.
     ///
     /// # Errors
     /// There is no space. The file has the same contents and length as before.

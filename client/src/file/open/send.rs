@@ -1,4 +1,4 @@
-//! Sends the collected data of an open file to its chunks, and waits for the writes in flight.
+//! Sends the buffered data of an open file to its chunks, and waits for the writes in flight.
 
 use super::{OpenFile, State, UNIT_BYTES};
 use crate::chunk::write::locks_are_lost;
@@ -29,16 +29,16 @@ pub(super) struct WriteOutcome {
 }
 
 impl OpenFile {
-    /// Waits for all writes in flight. Their first error is remembered.
+    /// Flushes the buffer and waits for all writes in flight. Their first error is recorded in `failures`.
     ///
     /// # Errors
-    /// Some are still in flight after the time limit of a request.
+    /// Writes are still in flight after the request timeout.
     pub(super) async fn drain(&self, state: &mut State) -> Result<()> {
-        // Collected data stays so until it can be sent.
+        // Keep the data in the buffer until it can be sent, so that a timeout does not lose it.
         while state.must_wait(&(state.at..state.gathered_to())) {
             self.wait_for_one_in_time(state).await?;
         }
-        // `send` remembers its error.
+        // `send` records its error in `failures`.
         let _ = self.send(state).await;
         while !state.ranges.is_empty() {
             self.wait_for_one_in_time(state).await?;
@@ -46,7 +46,8 @@ impl OpenFile {
         Ok(())
     }
 
-    /// Sends the collected data. An error is also remembered, since the data may come from earlier calls.
+    /// Sends the buffered data. An error is also recorded in `failures`, since the data may come from earlier
+    /// calls.
     pub(super) async fn send(&self, state: &mut State) -> Result<()> {
         let data = state.gathered.split().freeze();
         self.client.inner.budget.gathered.fetch_sub(data.len(), Ordering::Relaxed);
@@ -71,7 +72,7 @@ impl OpenFile {
             if cancel.load(Ordering::Acquire) {
                 return Err(locks_are_lost().into());
             }
-            // Wait before looking for the place, since other writes can change it.
+            // Wait before choosing the chunk, since writes in flight can change the layout.
             let most = at..at + data.len().min(WRITE_BYTES_MAX) as u64;
             while state.must_wait(&most) {
                 self.wait_for_one(state).await;
@@ -169,7 +170,7 @@ impl OpenFile {
         Ok(None)
     }
 
-    /// Waits for one write, but no longer than for a request.
+    /// Waits for one write to end, up to the request timeout.
     async fn wait_for_one_in_time(&self, state: &mut State) -> Result<()> {
         let limit = self.client.time_limit();
         match timeout(limit, state.in_flight.next()).await {
@@ -182,13 +183,12 @@ impl OpenFile {
         Ok(())
     }
 
-    /// Waits for one write.
     async fn wait_for_one(&self, state: &mut State) {
         let done = state.in_flight.next().await;
         self.on_done(state, done).await;
     }
 
-    /// Handles the writes that have ended, and waits for no other.
+    /// Handles the writes that have already ended, without waiting for more.
     pub(super) async fn reap_ended_writes(&self, state: &mut State) {
         while let Some(Some(done)) = state.in_flight.next().now_or_never() {
             self.on_done(state, Some(done)).await;

@@ -16,11 +16,10 @@ use tokio::task::unconstrained;
 const OFTEN: Duration = Duration::from_secs(1);
 
 impl OpenFile {
-    /// Waits until everything that was written is durable, and other clients do not take older data for the
-    /// current one.
+    /// Waits until all written data is durable, and other clients can detect that their cached data is stale.
     ///
     /// # Errors
-    /// The first error of a write since the last call. It is returned once.
+    /// The first error of a write since the last call. Each error is returned once.
     pub async fn sync(&self) -> Result<()> {
         let mut state = self.state.lock().await;
         self.drain(&mut state).await?;
@@ -28,10 +27,10 @@ impl OpenFile {
         self.failures.take()
     }
 
-    /// The same for one of several users, who knows these errors.
+    /// Like `sync`, for one of several handles, which has seen the errors up to `known`.
     ///
     /// # Errors
-    /// The last error of a write, whoever else was told of it.
+    /// The last error of a write, even if another handle has got it already.
     pub async fn sync_for(&self, known: KnownErrors) -> Result<()> {
         let mut state = self.state.lock().await;
         self.drain(&mut state).await?;
@@ -39,8 +38,8 @@ impl OpenFile {
         self.failures.since(known)
     }
 
-    /// The same for a file with `PersistentWrites`. `false` if the stores have not taken everything within
-    /// the time limit of a request: then the writes go on.
+    /// Like `sync_for`, for a file with `PersistentWrites`. Returns `false` if writes are still in flight
+    /// after the request timeout; they keep retrying.
     pub async fn sync_persistently(&self, known: KnownErrors) -> Result<bool> {
         let mut state = self.state.lock().await;
         match self.drain(&mut state).await {
@@ -49,34 +48,36 @@ impl OpenFile {
         }
     }
 
-    /// The last error of a write that a user does not know, as far as writes have ended.
+    /// Returns the last write error after `known`, without waiting for writes in flight.
     pub(crate) fn errors_since(&self, known: KnownErrors) -> Result<()> {
         self.failures.since(known)
     }
 
-    /// The errors that a user knows who was just told of one, or who has just opened the file.
+    /// The error cursor for a handle that was just opened, or has just got an error.
     pub fn known_errors(&self) -> KnownErrors {
         self.failures.told()
     }
 
-    /// The last error of a write that a user does not know, without telling it.
+    /// The last write error after `known`, without marking it as delivered.
     pub fn untold_error(&self, known: KnownErrors) -> Option<Error> {
         self.failures.peek(known)
     }
 
-    /// Records an error of an earlier process. Returns what its users know who were told of it.
+    /// Records an error inherited from the previous worker process. Returns the cursor for handles that have
+    /// already got the error.
     pub fn inherit_error(&self, error: Error) -> KnownErrors {
         self.failures.add(error);
         let _ = self.failures.since(KnownErrors::default());
         self.failures.told()
     }
 
-    /// Records the failure of something that was reported as done. `sync` returns the error.
+    /// Records a deferred error of an operation that has already returned success. `sync` returns the error.
     pub async fn fails(&self, error: Error) {
         self.failures.add(error);
     }
 
-    /// Like `write_through`, and other clients that open the file afterwards do not take older data for the current one.
+    /// Like `write_through`, and also ensures that clients which open the file afterwards do not use stale
+    /// cached data.
     pub async fn write_visibly(&self, offset: u64, data: &[u8]) -> Result<()> {
         let known = self.known_errors();
         self.write_through(offset, data).await?;
@@ -94,12 +95,13 @@ impl OpenFile {
         state.overwrote && !self.client.inner.reports.is_overwriting(self.file)
     }
 
-    /// Tells the masters of such writes. An error is remembered.
+    /// Reports overwritten data to the masters. An error is recorded in `failures`.
     async fn report_overwrites(&self, state: &mut State) {
         if !state.overwrote {
             return;
         }
-        // For the second time in a short while: there may be many more, for which the announcement is enough.
+        // A second `sync` in quick succession suggests that many more follow. Skip their reports while the
+        // overwrite announcement covers them.
         let is_often =
             state.overwrites_synced.replace(Instant::now()).is_some_and(|last| last.elapsed() < OFTEN);
         if (!is_often || self.has_unreported_overwrites(state))
@@ -109,7 +111,7 @@ impl OpenFile {
         }
     }
 
-    /// Prepares for a write that replaces data in this chunk: tells the masters first. With only a report afterwards, the
+    /// Prepares for a write that replaces data in this chunk: announces it to the masters first. With only a report afterwards, the
     /// file would keep its times and its version for good if this client died in between.
     ///
     /// # Errors
@@ -118,7 +120,8 @@ impl OpenFile {
         if chunk.sealed.is_none() && !state.keeps_time && self.is_private.get().is_some_and(|is| is()) {
             return Ok(());
         }
-        // Only a report with a time ends an announcement. Without one, `sync` raises the change time instead.
+        // Only a report with an mtime ends an announcement. So a write that keeps the mtime is not announced,
+        // and `sync` raises the ctime instead.
         if let Some(written) = state.time_written() {
             Box::pin(self.client.inner.reports.announce_overwrites(self.file, nanos(written))).await?;
         }
@@ -147,7 +150,8 @@ impl OpenFile {
         self.client.forget_mtime(self.file).await;
     }
 
-    /// Carries out a change of the file's time after `forget_time`. If it fails, earlier writes count again.
+    /// Calls `forget_time`, and then runs `change`, which sets the file's mtime. If `change` fails, earlier
+    /// writes determine the mtime again.
     pub async fn set_time_by<T, E>(
         &self,
         change: impl Future<Output = std::result::Result<T, E>>,
@@ -175,7 +179,7 @@ impl OpenFile {
         self.report_writes(&mut state).await
     }
 
-    /// The file is complete, and nobody writes to it any more: its last chunk is sealed soon.
+    /// Schedules the seal of the last chunk. Call this when the file is complete and has no more writers.
     pub fn seal_later(&self) {
         let Ok(state) = self.state.try_lock() else { return };
         let is_at_rest = state.gathered.is_empty() && state.ranges.is_empty();
@@ -190,8 +194,8 @@ impl OpenFile {
         if state.written.is_none() {
             return Ok(());
         }
-        // The state stays locked, so that no other caller finds the file clean, or its time unknown, before
-        // this is true.
+        // Keep the state locked, so that no other caller sees the file as clean, or misses its mtime, before
+        // the report is made.
         let (receipt, has_time) = (self.queue_report(state).await?, !state.keeps_time);
         let (written, overwrote) = (state.written.take(), std::mem::take(&mut state.overwrote));
         let reported = match (overwrote, has_time) {
@@ -206,10 +210,10 @@ impl OpenFile {
             (false, false) => Ok(()),
         };
         if overwrote && reported.is_err() {
-            // Others may still use older data, so the next `fsync` reports this again.
+            // Other clients may still use stale data, so the next `fsync` reports this again.
             (state.written, state.overwrote) = (written, true);
         }
-        // The caller need not be the writer, who has to learn of a refusal, too.
+        // Also record a refusal in `failures`: the writer must get it, and may not be this caller.
         reported.and_then(|()| receipt.check().inspect_err(|refusal| self.failures.add(refusal.clone())))
     }
 

@@ -1,5 +1,5 @@
-//! Sends what programs have written to files that they keep open. Without a call of `fsync` or `close`, only a
-//! full buffer would do that, so a log could stay in the memory of its client for days.
+//! Periodically flushes files that programs keep open. Without `fsync` or `close`, only a full buffer would
+//! be sent, so a log could stay in the client's memory for days.
 
 use super::{OpenFile, Shared, State};
 use crate::{Changes, Client};
@@ -9,17 +9,17 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 
-/// Written data waits this long for more, or for a `close`.
+/// How long written data stays buffered before the timer flushes it.
 const WAIT: Duration = Duration::from_secs(5);
-/// While stores or masters have not taken everything, a file is looked at again after this time.
+/// Pause before the timer revisits a file whose flush or report is incomplete.
 const AGAIN: Duration = Duration::from_secs(1);
 /// Interval at which the task looks for files that are due.
 const TICK: Duration = Duration::from_millis(500);
 
-/// When a file is due, and a number that tells it from others.
+/// When a file's flush is due, and a counter that makes the key unique.
 pub(super) type Due = (Instant, u64);
 
-/// The open files of a client that were written to, and one task for all of them.
+/// Schedules the flushes of all dirty open files of a client, with a single task.
 #[derive(Default)]
 pub(crate) struct Timer(Mutex<Files>);
 
@@ -36,13 +36,13 @@ impl Timer {
         self.0.lock().expect("never poisoned")
     }
 
-    /// A file is closed, or will be sent now.
+    /// Cancels the scheduled flush of a file.
     pub(super) fn remove(&self, due: Due) {
         self.files().due.remove(&due);
     }
 
-    /// Sends the files that are due by this time. Each has a task, since it can wait for servers that do not
-    /// answer.
+    /// Flushes the files that are due by this time, each in its own task, since a flush can wait for
+    /// unresponsive servers.
     fn send(&self, by: Instant) {
         let due = {
             let mut files = self.files();
@@ -54,7 +54,7 @@ impl Timer {
         }
     }
 
-    /// Whether the task has to go on.
+    /// Whether any flush is still scheduled. If not, marks the timer task as stopped.
     fn goes_on(&self) -> bool {
         let mut files = self.files();
         files.is_running = !files.due.is_empty();
@@ -62,7 +62,7 @@ impl Timer {
     }
 }
 
-/// Sends files when they are due. It ends with the client.
+/// The timer task: flushes files when they are due, until none is left or the client is dropped.
 async fn run(timer: Weak<Timer>) {
     while let Some(timer) = timer.upgrade().filter(|timer| timer.goes_on()) {
         timer.send(Instant::now());
@@ -85,7 +85,8 @@ impl Client {
 }
 
 impl OpenFile {
-    /// Has the timer send what is written now. `false` if that would need a runtime, which this thread lacks.
+    /// Schedules a flush, unless one is scheduled. Returns `false` if the timer task must be started, and
+    /// this thread has no runtime.
     pub(super) fn start_timer(&self, state: &mut State) -> bool {
         state.due.is_some() || self.is_due_in(state, WAIT)
     }
@@ -104,7 +105,7 @@ impl OpenFile {
         true
     }
 
-    /// Sends what was written. When the stores have it, tells the masters of the length and the time, too.
+    /// Flushes the file. Once the stores have all data, also reports the length and mtime to the masters.
     async fn send_due(self) {
         let mut state = self.state.lock().await;
         state.due = None;
@@ -139,7 +140,7 @@ impl OpenFile {
         }
     }
 
-    /// Sends collected data if no other write has to end first. Returns whether the stores have everything.
+    /// Sends buffered data if no other write has to end first. Returns whether the stores have everything.
     async fn send_without_waiting(&self, state: &mut State) -> bool {
         self.reap_ended_writes(state).await;
         if !state.must_wait(&(state.at..state.gathered_to())) {

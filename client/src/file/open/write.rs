@@ -12,15 +12,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
-/// Maximum size of collected data of all open files of a client, in bytes. Above it, data is sent as it
+/// Maximum size of buffered data of all open files of a client, in bytes. Above it, data is sent as it
 /// comes.
 const GATHERED_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// The masters set a file's time when they create or truncate it. Writes within this time after that do not
-/// change it. So the masters need no further report of the time for each small file.
+/// Writes within this time after a file's creation or truncation keep the mtime that the masters set then.
+/// This saves a report of the mtime for each small file.
 const MOMENT: Duration = Duration::from_millis(20);
 
 impl OpenFile {
-    /// Collects data that follows the last write, if this is possible at once.
+    /// Buffers data that continues the last write, if that is possible without waiting.
     pub fn try_gather(&self, offset: u64, data: &[u8]) -> Gathered {
         let Ok(mut state) = self.state.try_lock() else { return Gathered::Not };
         let end = offset.saturating_add(data.len() as u64);
@@ -35,8 +35,8 @@ impl OpenFile {
         let all = &self.client.inner.budget.gathered;
         let full = all.load(Ordering::Relaxed) + data.len() > GATHERED_BYTES_MAX;
         let follows = offset == at + len as u64 && !state.gathered_cancel.load(Ordering::Acquire);
-        // A write that goes beyond its chunk may get a short count. So may one without a known chunk that fills the buffer,
-        // since it would get the error of sending that.
+        // Leave two cases to the slow path, which can return a short count: a write beyond its chunk, and a
+        // write without a known chunk that fills the buffer, and so would get the error of the flush.
         let fits = match state.room_at(offset) {
             Some(in_chunk) => data.len() <= room && data.len() as u64 <= in_chunk,
             None => data.len() < room,
@@ -53,14 +53,14 @@ impl OpenFile {
         if data.len() == room { Gathered::Full } else { Gathered::Taken }
     }
 
-    /// Sends the collected data. It returns when the limits for data in flight allow it to be sent. `sync`
-    /// returns its errors, too.
+    /// Starts to send the buffered data, waiting only for the limits on data in flight. `sync` also returns
+    /// any error.
     pub async fn send_gathered(&self) -> Result<()> {
         let mut state = self.state.lock().await;
         self.send(&mut state).await
     }
 
-    /// Writes at an offset. It returns when the data was taken, not when it is durable.
+    /// Writes at an offset. Returns when the data is buffered, not when it is durable.
     pub async fn write(&self, offset: u64, mut data: &[u8]) -> Result<()> {
         check_writable(self.file)?;
         // The lock under which this call began can be lost while it waits.
@@ -72,7 +72,7 @@ impl OpenFile {
         if !state.gathered.is_empty() && offset != state.gathered_to() {
             self.send(&mut state).await?;
         }
-        // A write that finds no space must leave the data and its description.
+        // Allocate first: a write that finds no space must leave the old data and its object metadata intact.
         if state.gathered.is_empty() {
             self.make_room(&mut state, offset..offset.saturating_add(data.len() as u64)).await?;
         }
@@ -106,7 +106,7 @@ impl OpenFile {
         Ok(())
     }
 
-    /// Writes at an offset. All replicas have the data when this returns. Others can use the file meanwhile.
+    /// Writes at an offset. All replicas have the data when this returns. Other tasks can use the file meanwhile.
     pub async fn write_through(&self, offset: u64, data: &[u8]) -> Result<()> {
         let known = self.known_errors();
         self.write(offset, data).await?;
@@ -140,7 +140,8 @@ impl OpenFile {
         let time_before = (state.written, state.keeps_time);
         self.mark_written(&mut state);
         let deadline = self.client.inner.masters.deadline();
-        // A chunk that has stopped being the last one refuses the record. So an open one needs no lookup.
+        // A cached layout with an open last chunk needs no refresh: if that chunk is no longer the last, it
+        // refuses the record.
         state.layout.take_if(|layout| layout.chunks().last().is_none_or(|last| last.config.sealed.is_some()));
         let (appender, offset) = loop {
             let mut appender = match state.appender.take() {
@@ -181,7 +182,7 @@ impl OpenFile {
         Ok(offset)
     }
 
-    /// Has the masters drop what describes the old data, if anything does.
+    /// Clears the file's content tag and object metadata at the masters, if it has any.
     pub(super) async fn begin_write(&self, state: &mut State) -> Result<()> {
         if state.is_described() {
             Box::pin(self.client.inner.reports.begin_write(self.file)).await?;
@@ -198,7 +199,7 @@ impl OpenFile {
         self.start_timer(state);
     }
 
-    /// Discards writes after the loss of the lock under which they were made: collected data is not sent, and
+    /// Discards writes after the loss of the lock under which they were made: buffered data is not sent, and
     /// data in flight is not sent again. If there is any, `sync` returns an error.
     pub fn abandon(&self) {
         std::mem::take(&mut *self.cancel.lock().expect("never poisoned")).store(true, Ordering::Release);
