@@ -212,7 +212,8 @@ impl ChunkIo {
     async fn send_to_store(
         &self,
         conn: &Conn,
-        (config, store): (&ChunkConfig, StoreId),
+        config: &ChunkConfig,
+        store: StoreId,
         request: ClientChunk,
         payload: Payload,
         progress: Option<Progress>,
@@ -231,13 +232,14 @@ impl ChunkIo {
     /// Sends a request on the connection for small messages, and waits for the answer.
     async fn call_store(
         &self,
-        (config, store): (&ChunkConfig, StoreId),
+        config: &ChunkConfig,
+        store: StoreId,
         request: ClientChunk,
         payload: Payload,
         limit: Duration,
     ) -> Attempt<ClientChunkReply> {
         let conn = self.conn(store, Class::Control).await?;
-        let answer = self.send_to_store(&conn, (config, store), request, payload, None).await?;
+        let answer = self.send_to_store(&conn, config, store, request, payload, None).await?;
         Ok(conn.answer(answer, limit).await?.0)
     }
 

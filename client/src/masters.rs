@@ -245,7 +245,8 @@ impl Masters {
     /// and one when replies resume.
     async fn ask_leader(
         &self,
-        (request, sent): (&MasterRequest, &MasterRequest),
+        request: &MasterRequest,
+        sent: &MasterRequest,
         wait: Wait,
         deadline: Instant,
         attempts: &Mutex<Attempts>,
@@ -313,10 +314,10 @@ impl Masters {
     ) -> BoxFuture<'a, Result<(MasterReply, Option<CacheGrant>)>> {
         Box::pin(async move {
             let introduced = self.introduced(request, by);
-            let both = (request, introduced.as_deref().unwrap_or(request));
+            let sent = introduced.as_deref().unwrap_or(request);
             let wait = wait_for(request);
             let had_certificate = self.certificate.exists();
-            let mut answer = self.ask_leader(both, wait, deadline, attempts).await;
+            let mut answer = self.ask_leader(request, sent, wait, deadline, attempts).await;
             // The cluster may have begun to require certificates since this client started. The refused
             // request had no effect, so retry it if a certificate can be found.
             if matches!(&answer, Err(Unanswered::Refused(refusal)) if refusal.code == Code::UnknownVersion)
@@ -326,7 +327,7 @@ impl Masters {
                     Ok(true)
                 )
             {
-                answer = self.ask_leader(both, wait, deadline, attempts).await;
+                answer = self.ask_leader(request, sent, wait, deadline, attempts).await;
             }
             let mut grant = None;
             if let Ok(MasterReply::Cached(CachedReply { reply, read_ns, may, seen })) = answer {

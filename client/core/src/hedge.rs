@@ -7,7 +7,8 @@ const SAMPLES: usize = 128;
 const EVERY: usize = 16;
 /// Bounds of the delay in microseconds. Below, hedging would cost more than it gains. Above, a program would
 /// notice a server that hangs.
-const BOUNDS_US: (u64, u64) = (5_000, 100_000);
+const DELAY_US_MIN: u64 = 5_000;
+const DELAY_US_MAX: u64 = 100_000;
 /// Delay before anything was measured, in microseconds.
 const FIRST_US: u64 = 50_000;
 
@@ -38,7 +39,7 @@ impl Hedge {
             let mut sorted = self.samples.clone();
             let at = (sorted.len() * 95 / 100).min(sorted.len() - 1);
             let (_, p95, _) = sorted.select_nth_unstable(at);
-            self.after_us = (2 * *p95).clamp(BOUNDS_US.0, BOUNDS_US.1);
+            self.after_us = (2 * *p95).clamp(DELAY_US_MIN, DELAY_US_MAX);
         }
     }
 
@@ -59,7 +60,7 @@ mod tests {
         for _ in 0..SAMPLES {
             hedge.answered(10);
         }
-        assert_eq!(hedge.after_us(), BOUNDS_US.0);
+        assert_eq!(hedge.after_us(), DELAY_US_MIN);
         // Fewer than one read in twenty is slow. These are the ones that hedging replaces.
         for n in 0..SAMPLES {
             hedge.answered(if n % 25 == 0 { 900_000 } else { 10_000 });
@@ -68,6 +69,6 @@ mod tests {
         for _ in 0..SAMPLES {
             hedge.answered(900_000);
         }
-        assert_eq!(hedge.after_us(), BOUNDS_US.1);
+        assert_eq!(hedge.after_us(), DELAY_US_MAX);
     }
 }

@@ -46,6 +46,31 @@ const LISTED_MAX: u64 = 10_000;
 
 /// A directory and a name in it.
 pub type NameIn = (FileId, Vec<u8>);
+/// A directory and a borrowed name in it.
+pub type NameRef<'a> = (FileId, &'a [u8]);
+
+/// The masters' reply to a lookup, read at the log time `read_ns`.
+pub struct LookupReply {
+    /// `None` if the name does not exist.
+    pub inode: Option<Known>,
+    pub read_ns: u64,
+    pub may: MayCache,
+}
+
+/// The entries of a directory that follow the name `after`, read at the log time `read_ns`.
+pub struct ListingPage<'a> {
+    pub after: &'a [u8],
+    pub entries: &'a [(Vec<u8>, Known)],
+    pub has_more: bool,
+    pub read_ns: u64,
+    pub may: MayCache,
+}
+
+/// The effects of a change by this mount, as the masters read them at the log time `read_ns`.
+pub struct ChangeOutcome {
+    pub seen: ChangeSeen,
+    pub read_ns: u64,
+}
 
 /// How long the kernel may cache a reply. With zero, the reply serves only the current call.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -247,7 +272,7 @@ impl Names {
     pub fn tell(
         &mut self,
         now: Time,
-        place: Option<(FileId, &[u8])>,
+        place: Option<NameRef>,
         inode: Option<FileId>,
         read_ns: u64,
     ) -> KernelTimes {
@@ -324,20 +349,19 @@ impl Names {
             && !self.returned.contains_key(&directory)
     }
 
-    /// Caches the masters' reply to a lookup of a name or, without a name, of an inode. `known` is `None` if
-    /// the name is absent.
+    /// Caches the masters' reply to the lookup of a name or, without `name`, of the inode `directory` itself.
     pub fn on_answer(
         &mut self,
         now: Time,
         asked: &Asked,
-        (directory, name): (FileId, Option<&[u8]>),
-        (known, read_ns): (Option<Known>, u64),
-        may: &MayCache,
+        directory: FileId,
+        name: Option<&[u8]>,
+        reply: LookupReply,
     ) {
-        let key = (now, self.attempt);
+        let LookupReply { inode: known, read_ns, may } = reply;
         if let Some(name) = name.filter(|_| may.name && self.may_add(now, asked, directory)) {
             let inode = known.as_ref().map(|known| known.attr.file);
-            self.tables.add_name(key, (directory, name), inode, read_ns);
+            self.tables.add_name(now, self.attempt, directory, name, inode, read_ns);
         }
         // The masters send no invalidations for the timestamps of a frequently changed (hot) directory.
         if let Some((known, home)) = known.zip(may.attr).filter(|_| !may.is_hot)
@@ -349,26 +373,19 @@ impl Names {
             let until = if is_linked { asked.at + LINKS } else { Time::NEVER };
             if known.attr.kind == FileKind::Directory && known.attr.count == 0 {
                 // An entry count of zero is equivalent to an empty listing.
-                let may = MayCache { name: true, ..*may };
-                self.tables.add_page((now, self.attempt, until), home, &[], (&[], false), (read_ns, &may));
+                let may = MayCache { name: true, ..may };
+                let empty = ListingPage { after: &[], entries: &[], has_more: false, read_ns, may };
+                self.tables.add_page(now, self.attempt, home, empty, until);
             }
-            self.tables.add_node(key, home, known, until);
+            self.tables.add_node(now, self.attempt, home, known, until);
         }
         self.trim(now);
     }
 
     /// Caches one page of a directory listing from the masters.
-    pub fn on_page(
-        &mut self,
-        now: Time,
-        asked: &Asked,
-        (directory, after): (FileId, &[u8]),
-        (entries, more): (&[(Vec<u8>, Known)], bool),
-        (read_ns, may): (u64, &MayCache),
-    ) {
+    pub fn on_page(&mut self, now: Time, asked: &Asked, directory: FileId, page: ListingPage) {
         if self.may_add(now, asked, directory) {
-            let key = (now, self.attempt, asked.at + LINKS);
-            self.tables.add_page(key, directory, after, (entries, more), (read_ns, may));
+            self.tables.add_page(now, self.attempt, directory, page, asked.at + LINKS);
             self.trim(now);
         }
     }
@@ -421,17 +438,11 @@ impl Names {
         OwnChange { number: self.own_last, asked: self.ask(now) }
     }
 
-    /// Completes a local change. `seen` is `None` if the outcome is unknown. `read_ns` is the log time at
-    /// which the masters read the resulting state. Returns the entries to invalidate in the kernel, which
-    /// applies only part of the change to its cache itself.
-    pub fn end_change(
-        &mut self,
-        now: Time,
-        change: OwnChange,
-        seen: Option<(ChangeSeen, u64)>,
-    ) -> KernelDrop {
+    /// Completes a local change, whose `outcome` is `None` if it is unknown. Returns the entries to
+    /// invalidate in the kernel, which applies only part of the change to its cache itself.
+    pub fn end_change(&mut self, now: Time, change: OwnChange, outcome: Option<ChangeOutcome>) -> KernelDrop {
         let own = self.own.remove(&change.number).expect("it has begun");
-        let Some((ChangeSeen { changed, after }, read_ns)) = seen else {
+        let Some(ChangeOutcome { seen: ChangeSeen { changed, after }, read_ns }) = outcome else {
             // The change could still be applied much later, and this lease would get no invalidation for it.
             self.tables.forget_names();
             self.is_given_up = true;
@@ -461,7 +472,8 @@ impl Names {
         }
         for SeenAfter { place: (directory, name), found, may } in after {
             let known = found.map(|(attr, chunk)| Known { attr, chunk, lacks_xattrs: false, read_ns });
-            self.on_answer(now, &change.asked, (directory, name.as_deref()), (known, read_ns), &may);
+            let reply = LookupReply { inode: known, read_ns, may };
+            self.on_answer(now, &change.asked, directory, name.as_deref(), reply);
         }
         // Attributes that are cached under the new name can stay: the masters will invalidate them when they
         // change.

@@ -49,15 +49,16 @@ impl Default for ReadAhead {
 }
 
 impl ReadAhead {
-    /// Handles the opening of a small uncached `file` in directory `id`. `inodes` returns the directory's
+    /// Handles the opening of a small uncached file. `inodes` returns the directory's
     /// inodes in name order. `read` prefetches a file, and returns `false` if that is useless or impossible.
     pub fn on_open(
         &mut self,
-        (id, file): (FileId, FileId),
+        directory_and_file: (FileId, FileId),
         was_ahead: bool,
         inodes: impl FnOnce() -> Vec<FileId>,
         mut read: impl FnMut(FileId) -> bool,
     ) {
+        let (id, file) = directory_and_file;
         let at = self.directories.iter().position(|known| known.id == id);
         let known = at.and_then(|at| self.directories.remove(at));
         let goes_on = std::mem::replace(&mut self.was_useful, was_ahead) || known.is_some();

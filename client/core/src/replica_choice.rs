@@ -8,7 +8,8 @@ use common::{ChunkHandle, StoreId};
 /// The replicas in round-robin order for an offset. The order rotates every `stripe_bytes`, so that a stream
 /// uses all replicas, and with each attempt.
 pub fn in_turn(
-    (handle, members): (ChunkHandle, &[StoreId]),
+    handle: ChunkHandle,
+    members: &[StoreId],
     offset: u64,
     stripe_bytes: u64,
     attempt: usize,
@@ -39,7 +40,7 @@ mod tests {
         let mut fragment = 0;
         for step in 1.. {
             while fragment < 3000 && waiting.iter().sum::<usize>() < in_flight {
-                let order = in_turn((ChunkHandle(7), &members), fragment * STRIPE, STRIPE, 0);
+                let order = in_turn(ChunkHandle(7), &members, fragment * STRIPE, STRIPE, 0);
                 let at =
                     first_asked(&order.iter().map(|store| waiting[store.0 as usize]).collect::<Vec<_>>());
                 let store = order[at].0 as usize;

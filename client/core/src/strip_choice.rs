@@ -19,7 +19,8 @@ pub const HEDGE_MIN: Duration = Duration::from_millis(50);
 /// data, and take turns in that. Stores that are silent come last.
 pub fn order(
     config: &ChunkConfig,
-    (offset, len): (u64, u32),
+    offset: u64,
+    len: u32,
     attempt: usize,
     is_silent: impl Fn(StoreId) -> bool,
 ) -> Option<Vec<StoreId>> {
@@ -29,7 +30,7 @@ pub fn order(
     let position = (offset + u64::from(len / 2)) / u64::from(strip_bytes);
     let mut others = config.members.clone();
     let first = others.remove((position as usize).min(code.data() - 1));
-    let mut order = in_turn((config.handle, &others), offset, PIECE_BYTES_MAX as u64, attempt);
+    let mut order = in_turn(config.handle, &others, offset, PIECE_BYTES_MAX as u64, attempt);
     order.insert(0, first);
     order.sort_by_cached_key(|store| is_silent(*store));
     Some(order)
@@ -51,7 +52,7 @@ mod tests {
     }
 
     fn first(config: &ChunkConfig, offset: u64, len: u32) -> StoreId {
-        order(config, (offset, len), 0, |_| false).unwrap()[0]
+        order(config, offset, len, 0, |_| false).unwrap()[0]
     }
 
     #[test]
@@ -71,8 +72,8 @@ mod tests {
     fn all_others_take_turns_for_a_silent_store() {
         let mut firsts = BTreeSet::new();
         for fragment in 0..5 {
-            let range = (fragment * PIECE_BYTES_MAX as u64, 4096);
-            let order = order(&coded(64 * MIB), range, 0, |store| store == StoreId(10)).unwrap();
+            let offset = fragment * PIECE_BYTES_MAX as u64;
+            let order = order(&coded(64 * MIB), offset, 4096, 0, |store| store == StoreId(10)).unwrap();
             assert_eq!((order.iter().collect::<BTreeSet<_>>().len(), order[5]), (6, StoreId(10)));
             firsts.insert(order[0]);
         }
@@ -81,6 +82,6 @@ mod tests {
 
     #[test]
     fn replicas_have_no_such_order() {
-        assert_eq!(order(&ChunkConfig { wait_ms: 0, ..coded(MIB) }, (0, 1), 0, |_| false), None);
+        assert_eq!(order(&ChunkConfig { wait_ms: 0, ..coded(MIB) }, 0, 1, 0, |_| false), None);
     }
 }

@@ -26,6 +26,7 @@ use common::wire::delegation::DELEGATION_MS;
 use common::{Code, FileId, Mutant, Span, Time};
 use queue::{Bytes, Queue};
 use std::collections::VecDeque;
+use std::ops::Range;
 use tables::{Node, Tables};
 
 /// A directory that another client needs must be returned within this time. The masters count from a little
@@ -102,8 +103,8 @@ pub struct ReservedFile {
 pub struct WriteBehind {
     tables: Tables,
     queue: Queue,
-    /// Reserved inode numbers: the next one, and the end of the range.
-    numbers: VecDeque<(u64, u64)>,
+    /// The reserved inode numbers that are still unused.
+    numbers: VecDeque<Range<u64>>,
     /// No other client can change the delegated directories before this time.
     valid_until: Time,
     /// How often all delegations were lost.
@@ -164,7 +165,7 @@ impl WriteBehind {
         entries: Vec<(Vec<u8>, Attr)>,
         now: Time,
     ) {
-        self.tables.add_directory(attr, (policy, quota), entries, now);
+        self.tables.add_directory(attr, policy, quota, entries, now);
     }
 
     /// Whether this mount holds a usable delegation of the directory. Also marks the directory as used.
@@ -224,15 +225,15 @@ impl WriteBehind {
     // --- reserved inodes -----------------------------------------------------------------------
 
     pub fn add_numbers(&mut self, first: FileId, count: u32) {
-        self.numbers.push_back((first.0, first.0 + u64::from(count)));
+        self.numbers.push_back(first.0..first.0 + u64::from(count));
     }
 
     pub fn numbers_left(&self) -> u64 {
-        self.numbers.iter().map(|(next, end)| end - next).sum()
+        self.numbers.iter().map(|range| range.end - range.start).sum()
     }
 
     fn take_number(&mut self) -> Option<FileId> {
-        let (next, end) = self.numbers.front_mut()?;
+        let Range { start: next, end } = self.numbers.front_mut()?;
         let number = FileId(*next);
         *next += 1;
         if next == end {

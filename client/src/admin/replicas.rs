@@ -1,6 +1,7 @@
 //! Inspects chunks and their replicas.
 
 use crate::chunk::control::ReplicaView;
+use crate::chunk::read::ReadFailure;
 use crate::masters::unpack;
 use crate::{Client, Error, Result};
 use common::wire::ChunkConfig;
@@ -73,10 +74,10 @@ impl Client {
     }
 }
 
-fn read_error(handle: ChunkHandle, store: StoreId, (code, last): (Option<Code>, String)) -> Error {
+fn read_error(handle: ChunkHandle, store: StoreId, failure: ReadFailure) -> Error {
     let what = format!("{handle} on {store}");
-    match code {
+    match failure.code {
         Some(Code::Corrupt) => common::Refusal::new(Code::Corrupt, what).into(),
-        _ => Error::Unreadable { what, last },
+        _ => Error::Unreadable { what, last: failure.why },
     }
 }

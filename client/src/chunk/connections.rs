@@ -26,7 +26,8 @@ const SUSPECTED_FOR: Duration = Duration::from_secs(3);
 /// request. So a busy store costs only a reconnect, and an unreachable store is detected.
 const SILENT_AFTER: Duration = Duration::from_millis(500);
 /// Bounds of the exponential backoff between attempts to reconnect to an unresponsive store.
-const AGAIN: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
+const RECONNECT_PAUSE_MIN: Duration = Duration::from_secs(1);
+const RECONNECT_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Pause between reconnects if the unresponsive store is needed: the masters still name it as primary, or no
 /// other replica replies.
 const SOON: Duration = Duration::from_millis(100);
@@ -233,7 +234,8 @@ impl Conns {
                 if ![Class::Control, Class::Bulk].iter().any(|c| self.is_heard(store, *c, lately)) =>
             {
                 let now = Instant::now();
-                let silence = Silence { addr, since: now, asked: now, is_asked: false, pause: AGAIN.0 };
+                let silence =
+                    Silence { addr, since: now, asked: now, is_asked: false, pause: RECONNECT_PAUSE_MIN };
                 self.silent.lock().expect("never poisoned").insert(store, silence);
             }
             _ => {}
@@ -288,7 +290,7 @@ impl Conns {
             } else if let Some(silence) = silent.get_mut(&store) {
                 silence.is_asked = false;
                 if pause.is_none() {
-                    silence.pause = (silence.pause * 2).min(AGAIN.1);
+                    silence.pause = (silence.pause * 2).min(RECONNECT_PAUSE_MAX);
                 }
             }
         });
@@ -393,7 +395,7 @@ mod tests {
         tokio::spawn(serve(hangs, CLUSTER, Arc::new(Hangs)));
         let began = Instant::now();
         while conns.is_suspect(CLUSTER, STORE) {
-            assert!(began.elapsed() < 5 * AGAIN.0, "nobody asks it");
+            assert!(began.elapsed() < 5 * RECONNECT_PAUSE_MIN, "nobody asks it");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }

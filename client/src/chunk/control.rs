@@ -85,13 +85,13 @@ impl ChunkIo {
     /// Asks a replica for its state, once.
     pub async fn stat_replica(&self, config: &ChunkConfig, store: StoreId) -> Attempt<ReplicaView> {
         let msg = ClientChunk::Stat { handle: config.handle };
-        state_in(self.call_store((config, store), msg, vec![], STAT_LIMIT).await?, store)
+        state_in(self.call_store(config, store, msg, vec![], STAT_LIMIT).await?, store)
     }
 
     /// Like `stat_replica`, for the primary. Also returns the sealed length, if the chunk is sealed.
     pub async fn stat_primary(&self, config: &ChunkConfig) -> Attempt<(ReplicaView, Option<u64>)> {
         let msg = ClientChunk::Stat { handle: config.handle };
-        let answer = self.call_store((config, config.primary), msg, vec![], STAT_LIMIT).await?;
+        let answer = self.call_store(config, config.primary, msg, vec![], STAT_LIMIT).await?;
         let sealed = if let ClientChunkReply::Stat { sealed, .. } = answer { sealed } else { None };
         let view = state_in(answer, config.primary)?;
         // If the two lengths differ, the file was truncated, and only the masters know the right length.
@@ -132,7 +132,7 @@ impl ChunkIo {
 
     /// Sends `Seal` or `Truncated` to the primary of a chunk, and returns the chunk's length.
     async fn seal_or_confirm(&self, config: &ChunkConfig, msg: ClientChunk) -> Attempt<u64> {
-        match self.call_store((config, config.primary), msg, vec![], WRITE_LIMIT).await? {
+        match self.call_store(config, config.primary, msg, vec![], WRITE_LIMIT).await? {
             ClientChunkReply::Sealed { length } => Ok(length),
             ClientChunkReply::Refused(refusal) => Err(FailedAttempt::refused(refusal)),
             _ => Err(FailedAttempt::new("an answer that does not fit", RetryAction::Wait)),

@@ -50,7 +50,7 @@ impl ChunkIo {
             }
             // From a distant store, the bytes would be too old when they arrive, and would be requested again.
             let conn = self.conn(store, Class::Bulk).await.ok().filter(|conn| !is_far(conn.round_trip()))?;
-            let send = async |msg| self.send_to_store(&conn, (config, store), msg, vec![], None).await.ok();
+            let send = async |msg| self.send_to_store(&conn, config, store, msg, vec![], None).await.ok();
             let asked = send(ClientChunk::Stat { handle }).await?;
             let read = send(ClientChunk::Read { handle, offset: 0, len, stale: false }).await?;
             let seen = state_in(conn.answer(asked, EARLY_LIMIT).await.ok()?.0, store).ok()?;

@@ -70,7 +70,7 @@ impl ChunkIo {
 
     /// The order for direct reads on this host. It stays the same within a range that a store locates.
     pub(super) fn local_order(&self, config: &ChunkConfig, offset: u64, tries: usize) -> Vec<StoreId> {
-        let order = in_turn((config.handle, &config.members), offset, LOCATED_BYTES_MAX.into(), tries);
+        let order = in_turn(config.handle, &config.members, offset, LOCATED_BYTES_MAX.into(), tries);
         self.own_rack_first(order)
     }
 

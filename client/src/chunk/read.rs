@@ -29,24 +29,22 @@ const LARGE_READ_BYTES: u32 = INLINE_BYTES_MAX as u32;
 /// How long a large read that makes progress goes without a hedged request.
 const SLOW_READ: Duration = Duration::from_millis(1000);
 
-/// Why no store has answered a read.
-struct ReadFailure {
-    code: Option<Code>,
-    why: String,
-}
-
-impl Default for ReadFailure {
-    fn default() -> Self {
-        ReadFailure { code: None, why: "no replica is known".into() }
-    }
+pub(crate) struct ReadFailure {
+    /// The refusal's code, if a store has refused the read.
+    pub code: Option<Code>,
+    pub why: String,
 }
 
 impl ReadFailure {
+    fn new(why: impl ToString) -> ReadFailure {
+        ReadFailure { code: None, why: why.to_string() }
+    }
+
     /// Keeps the latest failure, unless a store has reported too few strips (`Frozen`), which explains all
     /// other failures.
-    fn add(&mut self, (code, why): (Option<Code>, String)) {
+    fn add(&mut self, later: ReadFailure) {
         if self.code != Some(Code::Frozen) {
-            *self = ReadFailure { code, why };
+            *self = later;
         }
     }
 }
@@ -182,15 +180,11 @@ impl ChunkIo {
     /// The order in which stores are asked over the network.
     fn remote_order(&self, config: &ChunkConfig, offset: u64, len: u32, tries: usize) -> Vec<StoreId> {
         let is_late = |store| self.conns.is_late(store, Class::Bulk, self.hedge_after(config));
-        if let Some(order) = strip_choice::order(config, (offset, len), tries, is_late) {
+        if let Some(order) = strip_choice::order(config, offset, len, tries, is_late) {
             return order;
         }
-        let mut order = self.own_rack_first(in_turn(
-            (config.handle, &config.members),
-            offset,
-            PIECE_BYTES_MAX as u64,
-            tries,
-        ));
+        let order = in_turn(config.handle, &config.members, offset, PIECE_BYTES_MAX as u64, tries);
+        let mut order = self.own_rack_first(order);
         let (conns, rack) = (&self.conns, &self.config.rack);
         let near = |store: &StoreId| conns.rack(*store).as_ref() == Some(rack);
         let as_near = order.iter().take_while(|store| rack.is_empty() || near(store) == near(&order[0]));
@@ -211,7 +205,7 @@ impl ChunkIo {
     ) -> std::result::Result<Vec<Bytes>, String> {
         let mut in_flight = FuturesUnordered::new();
         let mut rest = order.iter();
-        let mut last = ReadFailure::default();
+        let mut last = ReadFailure::new("no replica is known");
         let mut asked = None;
         let began = Instant::now();
         let mut asked_at = began;
@@ -266,7 +260,7 @@ impl ChunkIo {
         store: StoreId,
         offset: u64,
         len: u32,
-    ) -> std::result::Result<Vec<Bytes>, (Option<Code>, String)> {
+    ) -> std::result::Result<Vec<Bytes>, ReadFailure> {
         let msg = ClientChunk::Read { handle: config.handle, offset, len, stale: false };
         self.ask_for_data(config, store, msg, len).await
     }
@@ -278,17 +272,19 @@ impl ChunkIo {
         store: StoreId,
         msg: ClientChunk,
         len: u32,
-    ) -> std::result::Result<Vec<Bytes>, (Option<Code>, String)> {
-        let failed = |error: NetError| (None, error.to_string());
+    ) -> std::result::Result<Vec<Bytes>, ReadFailure> {
+        let failed = |error: NetError| ReadFailure::new(error);
         let conn = self.conn(store, Class::Bulk).await.map_err(failed)?;
-        let answer = self.send_to_store(&conn, (config, store), msg, vec![], None).await.map_err(failed)?;
+        let answer = self.send_to_store(&conn, config, store, msg, vec![], None).await.map_err(failed)?;
         let answer = conn.answer_patiently(answer, self.patience_on(&conn, READ), conn.receive_progress());
         let (reply, frame) = answer.await.map_err(failed)?;
         match reply {
             ClientChunkReply::Data { pieces } => verified(&pieces, frame.payload, len)
-                .ok_or_else(|| (None, format!("{store}: the bytes do not match their checksums"))),
-            ClientChunkReply::Refused(refusal) => Err((Some(refusal.code), format!("{store}: {refusal}"))),
-            _ => Err((None, format!("{store}: an answer that does not fit a read"))),
+                .ok_or_else(|| ReadFailure::new(format!("{store}: the bytes do not match their checksums"))),
+            ClientChunkReply::Refused(refusal) => {
+                Err(ReadFailure { code: Some(refusal.code), why: format!("{store}: {refusal}") })
+            }
+            _ => Err(ReadFailure::new(format!("{store}: an answer that does not fit a read"))),
         }
     }
 }

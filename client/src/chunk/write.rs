@@ -298,8 +298,8 @@ impl ChunkIo {
                 chain: chain[1..].to_vec(),
                 piece: Piece::of(&part),
             };
-            let chunk = (config, chain[0]);
-            let sent = self.send_to_store(&conn, chunk, msg, vec![part], Some(passed.clone())).await;
+            let sent =
+                self.send_to_store(&conn, config, chain[0], msg, vec![part], Some(passed.clone())).await;
             answers.push(sent.map_err(|e| again(e.to_string()))?);
         }
         for answer in answers {
@@ -328,7 +328,7 @@ impl ChunkIo {
         let create = Some(config.clone());
         let (handle, offset, len) = (config.handle, write.offset, write.data.len() as u32);
         let msg = ClientChunk::Write { request, lowest, handle, offset, len, inline, create };
-        match self.call_store((config, config.primary), msg, payload, limit).await? {
+        match self.call_store(config, config.primary, msg, payload, limit).await? {
             ClientChunkReply::Written { offset, .. } => Ok(Ok(offset)),
             ClientChunkReply::Refused(refusal) => {
                 let failure = FailedAttempt::refused(refusal.clone());

@@ -4,7 +4,7 @@
 use super::Masters;
 use crate::support::boot_time::boot_time;
 use crate::{Error, Result};
-use client_core::names::{Asked, KernelDrop, Names, OwnChange};
+use client_core::names::{Asked, ChangeOutcome, KernelDrop, Names, OwnChange};
 use common::ClientId;
 use common::wire::cache::{CacheLease, CacheReply, ChangeSeen, MayCache};
 use common::wire::client_master::{MasterReply, MasterRequest, Mutation};
@@ -65,19 +65,19 @@ impl ChangeInFlight {
     /// Applies the outcome of the mutation to the cache, and invalidates the entries that the kernel does not
     /// update itself.
     pub async fn end(mut self, done: &Result<(MasterReply, Option<CacheGrant>)>) {
-        let seen = match done {
+        let outcome = match done {
             Ok((_, Some(CacheGrant { read_ns, seen, .. }))) => {
-                Some((seen.clone().unwrap_or_default(), *read_ns))
+                Some(ChangeOutcome { seen: seen.clone().unwrap_or_default(), read_ns: *read_ns })
             }
             // Nothing to apply: without a lease, this mount gets invalidations like any other, and a refused
             // mutation changes nothing.
             Ok((_, None)) | Err(Error::Refused(_)) => {
-                Some((ChangeSeen { changed: Some(vec![]), after: vec![] }, 0))
+                Some(ChangeOutcome { seen: ChangeSeen { changed: Some(vec![]), after: vec![] }, read_ns: 0 })
             }
             Err(_) => None,
         };
         let own = self.own.take().expect("it has not ended");
-        let drop = self.cache.names().end_change(boot_time(), own, seen);
+        let drop = self.cache.names().end_change(boot_time(), own, outcome);
         if !drop.names.is_empty() || !self.has_names {
             // Invalidate in the background: either the kernel holds the directory's lock until it gets the
             // reply, or no program depends on the invalidation.

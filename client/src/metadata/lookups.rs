@@ -112,7 +112,7 @@ impl Client {
             && let Ok(Route { from, names }) = Route::of(path)
             && names.is_empty()
         {
-            return self.list_page_cached(cache, from, (after, limit)).await;
+            return self.list_page_cached(cache, from, after, limit).await;
         }
         let request = MasterRequest::ListPlus { path: path.into(), after: after.into(), limit };
         let MasterReply::EntriesPlus { entries, more } = self.ask(request).await? else {

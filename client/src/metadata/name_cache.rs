@@ -3,14 +3,14 @@
 use crate::masters::name_cache::{CacheGrant, DropInKernel, NameCache};
 use crate::support::boot_time::boot_time;
 use crate::{Attr, CachedStat, Client, DirEntry, Error, Result};
-use client_core::names::{KernelTimes, Known, Leads, NameIn};
+use client_core::names::{KernelTimes, Known, Leads, ListingPage, LookupReply, NameIn, NameRef};
 use common::limits::LIST_PAGE_MAX;
 use common::wire::client_master::{EntryPlus, MasterReply, MasterRequest};
 use common::wire::path::{entry_path, inode_path};
 use common::{Code, FileId, Refusal, Time};
 use std::sync::Arc;
 
-fn dir_entry((name, known): (Vec<u8>, Known)) -> DirEntry {
+fn dir_entry(name: Vec<u8>, known: Known) -> DirEntry {
     DirEntry { name, may_have_xattrs: !known.lacks_xattrs, known: known.into() }
 }
 
@@ -59,7 +59,7 @@ impl Client {
             let client = self.clone();
             tokio::spawn(async move { client.list_for_cache(directory).await });
         }
-        self.look_up_at_masters(cache, path, (directory, Some(name))).await?.ok_or_else(absent)
+        self.look_up_at_masters(cache, path, directory, Some(name)).await?.ok_or_else(absent)
     }
 
     /// Looks a name up in the cache only. Returns the attributes and the log time at which they were read,
@@ -80,7 +80,7 @@ impl Client {
         if let Some(known) = self.known_stat(inode) {
             return Ok(known);
         }
-        let found = self.look_up_at_masters(cache, path, (inode, None)).await?;
+        let found = self.look_up_at_masters(cache, path, inode, None).await?;
         found.ok_or_else(|| Refusal::new(Code::NoSuchFileId, inode).into())
     }
 
@@ -88,7 +88,8 @@ impl Client {
         &self,
         cache: &NameCache,
         path: Vec<u8>,
-        place: (FileId, Option<&[u8]>),
+        directory: FileId,
+        name: Option<&[u8]>,
     ) -> Result<Option<CachedStat>> {
         let asked = cache.ask();
         let request = MasterRequest::Lookup { path };
@@ -103,7 +104,8 @@ impl Client {
             _ => return Err(Error::Unexpected("look")),
         };
         if let Some(CacheGrant { read_ns, may, .. }) = grant {
-            cache.names().on_answer(boot_time(), &asked, place, (known.clone(), read_ns), &may);
+            let reply = LookupReply { inode: known.clone(), read_ns, may };
+            cache.names().on_answer(boot_time(), &asked, directory, name, reply);
         }
         Ok(known.map(CachedStat::from))
     }
@@ -123,7 +125,7 @@ impl Client {
     pub fn known_page(&self, directory: FileId, after: &[u8], limit: u32) -> Option<(Vec<DirEntry>, bool)> {
         let (entries, more) =
             self.name_cache()?.names().list(boot_time(), directory, after, limit as usize)?;
-        Some((entries.into_iter().map(dir_entry).collect(), more))
+        Some((entries.into_iter().map(|(name, known)| dir_entry(name, known)).collect(), more))
     }
 
     /// The inodes in a directory, in the order of their names, as far as the cache knows them.
@@ -141,7 +143,8 @@ impl Client {
         &self,
         cache: &NameCache,
         directory: FileId,
-        (after, limit): (&[u8], u32),
+        after: &[u8],
+        limit: u32,
     ) -> Result<(Vec<DirEntry>, bool)> {
         let asked = cache.ask();
         let request = MasterRequest::ListPlus { path: inode_path(directory), after: after.into(), limit };
@@ -156,20 +159,15 @@ impl Client {
         };
         let entries: Vec<(Vec<u8>, Known)> = entries.into_iter().map(known).collect();
         if let Some(CacheGrant { may, .. }) = grant {
-            let page = (&entries[..], more);
-            cache.names().on_page(boot_time(), &asked, (directory, after), page, (read_ns, &may));
+            let page = ListingPage { after, entries: &entries, has_more: more, read_ns, may };
+            cache.names().on_page(boot_time(), &asked, directory, page);
         }
-        Ok((entries.into_iter().map(dir_entry).collect(), more))
+        Ok((entries.into_iter().map(|(name, known)| dir_entry(name, known)).collect(), more))
     }
 
     /// For how long the kernel may use an answer that it gets now: a name, if any, and the attributes of the inode to which
     /// it leads. `read_ns` comes from `CachedStat` or `ExactStat`.
-    pub fn kernel_times(
-        &self,
-        place: Option<(FileId, &[u8])>,
-        inode: Option<FileId>,
-        read_ns: u64,
-    ) -> KernelTimes {
+    pub fn kernel_times(&self, place: Option<NameRef>, inode: Option<FileId>, read_ns: u64) -> KernelTimes {
         let told = self.name_cache().map(|cache| cache.names().tell(boot_time(), place, inode, read_ns));
         told.unwrap_or_default()
     }

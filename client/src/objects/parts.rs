@@ -51,8 +51,9 @@ impl Bucket {
         Ok(all.map(|all| all.into_iter().map(|id| (id, Bucket { at: at(id), ..self.clone() })).collect()))
     }
 
-    /// Puts an object that consists of parts of an upload, and removes the upload, both at once. `used` are these
-    /// parts in the order of their keys, and `unused` the files of all others, as a listing has returned them.
+    /// Atomically puts an object that consists of parts of an upload, and removes the upload.
+    /// `used_and_unused` holds these parts in the order of their keys, and the files of all other parts, as a
+    /// listing has returned them.
     ///
     /// # Errors
     /// `NoUpload` if the upload has ended, and `PartsChanged` if it must be listed again.
@@ -60,9 +61,10 @@ impl Bucket {
         &self,
         key: &[u8],
         upload: &str,
-        (used, unused): (&[Listed], Vec<FileId>),
+        used_and_unused: (&[Listed], Vec<FileId>),
         put: Put,
     ) -> Result<ObjectInfo> {
+        let (used, unused) = used_and_unused;
         if unused.len() <= LEFT_OUT_MAX {
             let digest = Version::digest(used.iter().map(|part| part.info.version));
             let source = Source::Parts { upload: upload.into(), digest, left_out: unused };

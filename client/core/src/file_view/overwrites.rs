@@ -23,9 +23,17 @@ const UNKNOWN_THREAD: u32 = 0;
 pub(super) struct Overwrites {
     begun: u64,
     /// The writes in progress, oldest first.
-    running: Vec<(u64, Range<u64>, Option<Bytes>)>,
+    running: Vec<RunningWrite>,
     /// The reads since the last buffered write. The kernel sends one buffered write at a time.
     reads: VecDeque<PageRead>,
+}
+
+#[derive(Debug)]
+struct RunningWrite {
+    number: u64,
+    range: Range<u64>,
+    /// `None` for a write of zeros.
+    data: Option<Bytes>,
 }
 
 /// A read into the kernel's pages.
@@ -77,7 +85,7 @@ impl Overwrites {
 
     fn begin(&mut self, range: Range<u64>, data: Option<Bytes>) -> u64 {
         self.begun += 1;
-        self.running.push((self.begun, range, data));
+        self.running.push(RunningWrite { number: self.begun, range, data });
         self.begun
     }
 }
@@ -124,7 +132,7 @@ impl FileView {
 
     /// Unregisters a write, once no cached page is older than the write.
     pub fn end_overwrite(&mut self, write: &Overwrite) {
-        self.overwrites.running.retain(|(number, ..)| *number != write.number);
+        self.overwrites.running.retain(|running| running.number != write.number);
     }
 
     /// Patches the writes in progress into pages that the kernel writes back, and returns the bytes to store.
@@ -133,7 +141,7 @@ impl FileView {
         for read in &mut self.overwrites.reads {
             read.is_written_back |= overlap(&read.range, &range).is_some();
         }
-        for (_, written, data) in &self.overwrites.running {
+        for RunningWrite { range: written, data, .. } in &self.overwrites.running {
             let Some(Range { start, end }) = overlap(written, &range) else { continue };
             let old = &mut pages.to_mut()[(start - offset) as usize..(end - offset) as usize];
             match data {

@@ -1,8 +1,8 @@
 //! The storage of the name cache: the entries of each directory, the attributes of inodes, and the log times
 //! before which replies are too stale to cache.
 
+use super::ListingPage;
 use crate::write_behind::Page;
-use common::wire::cache::MayCache;
 use common::wire::client_master::{Attr, ChunkInfo, EntryPlus, FileKind, OVERWRITING};
 use common::{ChunkHandle, FileId, Mutant, Time};
 use std::collections::BTreeMap;
@@ -99,7 +99,8 @@ impl Directory {
 #[derive(Debug)]
 struct Node {
     /// The registered directory with which the attributes are cached, and the generation of its table.
-    home: (FileId, u64),
+    directory: FileId,
+    table: u64,
     known: Known,
     /// When the cached link count expires.
     until: Time,
@@ -136,12 +137,12 @@ impl Tables {
     /// A cached inode, the directory with which it is cached, and its expiry time.
     pub fn node(&mut self, now: Time, attempt: u64, inode: FileId) -> Option<(&Known, FileId, Time)> {
         let node = self.nodes.get(&inode).filter(|node| now < node.until)?;
-        let home = self.directories.get_mut(&node.home.0)?;
-        if home.attempt != attempt || home.table != node.home.1 {
+        let home = self.directories.get_mut(&node.directory)?;
+        if home.attempt != attempt || home.table != node.table {
             return None;
         }
         home.used = now;
-        Some((&node.known, node.home.0, node.until))
+        Some((&node.known, node.directory, node.until))
     }
 
     /// Whether all names of a directory were listed.
@@ -210,8 +211,10 @@ impl Tables {
 
     pub fn add_name(
         &mut self,
-        (now, attempt): (Time, u64),
-        (directory, name): (FileId, &[u8]),
+        now: Time,
+        attempt: u64,
+        directory: FileId,
+        name: &[u8],
         inode: Option<FileId>,
         read_ns: u64,
     ) {
@@ -222,12 +225,12 @@ impl Tables {
         }
     }
 
-    pub fn add_node(&mut self, (now, attempt): (Time, u64), home: FileId, known: Known, until: Time) {
+    pub fn add_node(&mut self, now: Time, attempt: u64, home: FileId, known: Known, until: Time) {
         let inode = known.attr.file;
         let is_newer = self.nodes.get(&inode).is_none_or(|node| node.known.read_ns <= known.read_ns);
         if is_newer && self.is_new(inode, None, known.read_ns) {
             let table = self.directory(now, attempt, home).table;
-            self.nodes.insert(inode, Node { home: (home, table), known, until });
+            self.nodes.insert(inode, Node { directory: home, table, known, until });
             self.count(1);
         }
     }
@@ -235,17 +238,18 @@ impl Tables {
     /// Caches a page of a listing. The attributes of files with several links expire at `linked_until`.
     pub fn add_page(
         &mut self,
-        (now, attempt, linked_until): (Time, u64, Time),
+        now: Time,
+        attempt: u64,
         directory: FileId,
-        after: &[u8],
-        (entries, more): (&[(Vec<u8>, Known)], bool),
-        (read_ns, may): (u64, &MayCache),
+        page: ListingPage,
+        linked_until: Time,
     ) {
+        let ListingPage { after, entries, has_more, read_ns, may } = page;
         if !may.name {
             return;
         }
         let last = entries.last().map(|(name, _)| name.clone());
-        let end = match (more, last) {
+        let end = match (has_more, last) {
             (false, _) => Bound::Unbounded,
             (true, Some(last)) => Bound::Included(last),
             (true, None) => return,
@@ -281,7 +285,7 @@ impl Tables {
         for (_, known) in entries.iter().filter(|(_, known)| has_home(&known.attr)) {
             if let Some(home) = may.attr {
                 let until = if known.attr.links > 1 { linked_until } else { Time::NEVER };
-                self.add_node((now, attempt), home, known.clone(), until);
+                self.add_node(now, attempt, home, known.clone(), until);
             }
         }
         self.count(entries.len());

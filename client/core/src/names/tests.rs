@@ -52,7 +52,7 @@ fn names() -> Names {
 fn answer(names: &mut Names, ms: u64, name: &[u8], file: Option<FileId>, read_ns: u64) {
     let asked = names.ask(at(ms));
     let known = file.map(|file| known(file, read_ns));
-    names.on_answer(at(ms), &asked, (DIRECTORY, Some(name)), (known, read_ns), &MAY);
+    names.on_answer(at(ms), &asked, DIRECTORY, Some(name), LookupReply { inode: known, read_ns, may: MAY });
 }
 
 /// The kernel gets an answer, and may use it for this time.
@@ -138,7 +138,8 @@ fn names_that_a_program_here_changes_are_answered_by_the_masters() {
     let change = names.begin_change(at(20), vec![(DIRECTORY, b"a".to_vec())], vec![]);
     assert_eq!(names.look_up(at(21), DIRECTORY, b"a"), Leads::Unknown);
     let after = vec![SeenAfter { place: (DIRECTORY, Some(b"a".to_vec())), found: None, may: MAY }];
-    names.end_change(at(30), change, Some((ChangeSeen { changed: Some(vec![(FILE, None)]), after }, 7)));
+    let seen = ChangeSeen { changed: Some(vec![(FILE, None)]), after };
+    names.end_change(at(30), change, Some(ChangeOutcome { seen, read_ns: 7 }));
     assert_eq!(names.look_up(at(31), DIRECTORY, b"a"), Leads::Nowhere);
     let change = names.begin_change(at(40), vec![(DIRECTORY, b"a".to_vec())], vec![]);
     names.end_change(at(50), change, None);
@@ -168,7 +169,8 @@ fn what_a_listing_lacks_does_not_exist() {
         let asked = names.ask(at(20));
         let entries: Vec<(Vec<u8>, Known)> =
             entries.iter().map(|(name, file)| (name.to_vec(), known(FileId(*file), read_ns))).collect();
-        names.on_page(at(20), &asked, (DIRECTORY, after), (&entries, more), (read_ns, &MAY));
+        let page = ListingPage { after, entries: &entries, has_more: more, read_ns, may: MAY };
+        names.on_page(at(20), &asked, DIRECTORY, page);
     };
     let leads =
         |names: &mut Names| [b"a", b"b", b"d", b"e"].map(|name| names.look_up(at(21), DIRECTORY, name));
@@ -196,7 +198,7 @@ fn a_directory_that_another_client_gets_is_dropped_with_everything_in_it() {
     let drops = receive(&mut names, 21, drop);
     assert_eq!((&drops[0].expired[..], drops[0].inodes.len()), (&[(DIRECTORY, b"a".to_vec())][..], 1));
     assert_eq!((drops[0].names.len(), drops[0].expire_from), (0, at(70)), "the name stays right");
-    names.on_answer(at(22), &asked, (DIRECTORY, Some(b"a")), (None, 9), &MAY);
+    names.on_answer(at(22), &asked, DIRECTORY, Some(b"a"), LookupReply { inode: None, read_ns: 9, may: MAY });
     assert_eq!(
         names.look_up(at(23), DIRECTORY, b"a"),
         Leads::Unknown,
@@ -220,7 +222,13 @@ fn an_answer_that_was_on_its_way_when_a_directory_became_hot_is_not_cached() {
         own: None,
     };
     receive(&mut names, 21, drop);
-    names.on_answer(at(22), &asked, (DIRECTORY, Some(b"job")), (None, 5), &MAY);
+    names.on_answer(
+        at(22),
+        &asked,
+        DIRECTORY,
+        Some(b"job"),
+        LookupReply { inode: None, read_ns: 5, may: MAY },
+    );
     assert_eq!(names.look_up(at(23), DIRECTORY, b"job"), Leads::Unknown, "nobody tells when it is created");
 }
 
@@ -257,7 +265,9 @@ fn a_drop_under_an_earlier_lease_confirms_none_of_the_present_one() {
 fn a_name_that_is_too_long_is_not_absent_from_a_listed_directory() {
     let mut names = names();
     let asked = names.ask(at(20));
-    names.on_page(at(20), &asked, (DIRECTORY, b""), (&[(b"a".to_vec(), known(FILE, 5))], false), (5, &MAY));
+    let entries = &[(b"a".to_vec(), known(FILE, 5))];
+    let page = ListingPage { after: b"", entries, has_more: false, read_ns: 5, may: MAY };
+    names.on_page(at(20), &asked, DIRECTORY, page);
     assert_eq!(names.look_up(at(20), DIRECTORY, &[b'x'; 255]), Leads::Nowhere);
     assert_eq!(names.look_up(at(20), DIRECTORY, &[b'x'; 256]), Leads::Unknown);
 }

@@ -22,10 +22,11 @@ impl WriteBehind {
         &mut self,
         place: Place,
         node: NewNode,
-        (mode, owner): (u32, Owner),
+        mode_and_owner: (u32, Owner),
         now: Time,
         now_ns: i64,
     ) -> Local<Attr> {
+        let (mode, owner) = mode_and_owner;
         if let Some(refused) = self.cannot_create(&place, now) {
             return refused;
         }
@@ -51,7 +52,7 @@ impl WriteBehind {
             links,
             length,
             target,
-            ..new_attr(inode, (mode, owner), time_ns, common::limits::CHUNK_BYTES_MAX)
+            ..new_attr(inode, mode, owner, time_ns, common::limits::CHUNK_BYTES_MAX)
         };
         self.tables.add_entry(&place, attr.clone(), time_ns);
         if is_directory {
@@ -68,10 +69,11 @@ impl WriteBehind {
         &mut self,
         place: Place,
         reserved: ReservedFile,
-        (mode, owner): (u32, Owner),
+        mode_and_owner: (u32, Owner),
         now: Time,
         now_ns: i64,
     ) -> Local<Attr> {
+        let (mode, owner) = mode_and_owner;
         if let Some(refused) = self.cannot_create(&place, now) {
             return refused;
         }
@@ -79,7 +81,7 @@ impl WriteBehind {
         let parent = self.tables.node(place.directory).expect("it is delegated");
         let gets_group = parent.attr.mode & SET_GROUP_ID != 0;
         let (owner, mode) = owner_in(parent.attr.mode, parent.attr.gid, owner, mode & 0o7777, false);
-        let attr = new_attr(reserved.file, (mode, owner), time_ns, reserved.chunk_bytes);
+        let attr = new_attr(reserved.file, mode, owner, time_ns, reserved.chunk_bytes);
         self.tables.add_entry(&place, attr.clone(), time_ns);
         let file = reserved.file;
         let kind = ChangeKind::Name {
@@ -275,7 +277,7 @@ impl WriteBehind {
     }
 }
 
-pub(super) fn new_attr(file: FileId, (mode, owner): (u32, Owner), time_ns: i64, chunk_bytes: u64) -> Attr {
+pub(super) fn new_attr(file: FileId, mode: u32, owner: Owner, time_ns: i64, chunk_bytes: u64) -> Attr {
     Attr {
         file,
         kind: FileKind::File,

@@ -103,7 +103,8 @@ impl Tables {
     pub fn add_directory(
         &mut self,
         attr: Attr,
-        (policy, quota): (Policy, Option<FileId>),
+        policy: Policy,
+        quota: Option<FileId>,
         entries: Vec<(Vec<u8>, Attr)>,
         now: Time,
     ) {

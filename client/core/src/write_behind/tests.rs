@@ -4,7 +4,7 @@ use common::wire::client_master::Owner;
 use common::wire::delegation::BATCH_CHANGES_MAX;
 
 const ROOT: FileId = FileId(1);
-const MODE: (u32, Owner) = (0o644, Owner { uid: 5, gid: 6 });
+const OWNER: Owner = Owner { uid: 5, gid: 6 };
 
 fn at(ms: u64) -> Time {
     Time(0) + Span::from_ms(ms)
@@ -15,14 +15,14 @@ fn place(directory: FileId, name: &str) -> Place {
 }
 
 fn directory(inode: u64) -> Attr {
-    Attr { kind: FileKind::Directory, links: 2, ..new_attr(FileId(inode), (0o755, Owner::default()), 10, 0) }
+    Attr { kind: FileKind::Directory, links: 2, ..new_attr(FileId(inode), 0o755, Owner::default(), 10, 0) }
 }
 
 /// A mount with the delegation of a directory that has one file, and with reserved inodes from 100 on.
 fn mount() -> WriteBehind {
     let mut mount = WriteBehind::default();
     mount.renewed(at(0));
-    let old = new_attr(FileId(7), MODE, 10, 0);
+    let old = new_attr(FileId(7), 0o644, OWNER, 10, 0);
     let root = Attr { count: 1, ..directory(1) };
     assert!(mount.begin_request(ROOT, at(0)));
     mount.add_directory(root, Policy::default(), vec![(b"old".to_vec(), old)], at(0));
@@ -36,7 +36,7 @@ fn file(mount: &mut WriteBehind, name: &str, number: u64, now: Time) -> FileId {
 
 fn file_in(mount: &mut WriteBehind, directory: FileId, name: &str, number: u64, now: Time) -> FileId {
     let reserved = ReservedFile { file: FileId(number), chunk_bytes: 1 << 20 };
-    match mount.make_file(place(directory, name), reserved, MODE, now, 20) {
+    match mount.make_file(place(directory, name), reserved, (0o644, OWNER), now, 20) {
         Local::Done(attr) => attr.file,
         other => panic!("{name}: {other:?}"),
     }
@@ -64,7 +64,7 @@ fn listed_attributes_are_not_used_after_a_change_at_the_masters() {
 #[test]
 fn a_delegation_does_not_vouch_for_what_was_asked_before_it() {
     let mut mount = mount();
-    let new = done(mount.make(place(ROOT, "d"), NewNode::Directory, MODE, at(5), 5)).file;
+    let new = done(mount.make(place(ROOT, "d"), NewNode::Directory, (0o644, OWNER), at(5), 5)).file;
     assert!(mount.holds_since(FileId(7), at(4), at(6)) && mount.holds_since(new, at(5), at(6)));
     assert!(!mount.holds_since(new, at(4), at(6)));
 }
@@ -75,14 +75,14 @@ fn names_are_answered_here_as_the_masters_would() {
     assert_eq!(mount.look_up(ROOT, b"new", at(1)), Found::Absent);
     assert_eq!(mount.look_up(ROOT, b"old", at(1)), Found::Inode(FileId(7)), "others may write to it");
     assert_eq!(mount.look_up(FileId(3), b"a", at(1)), Found::Unknown);
-    let made = done(mount.make(place(ROOT, "d"), NewNode::Directory, MODE, at(1), 5));
+    let made = done(mount.make(place(ROOT, "d"), NewNode::Directory, (0o644, OWNER), at(1), 5));
     assert_eq!((made.file, made.links, made.ctime_ns), (FileId(100), 2, 10), "time does not go back");
     assert_eq!(mount.look_up(ROOT, b"d", at(1)), Found::Attr(made.clone()));
     let parent = mount.attr(ROOT, at(1)).unwrap();
     assert_eq!((parent.count, parent.links), (2, 3));
-    let again = mount.make(place(ROOT, "d"), NewNode::Directory, MODE, at(1), 30);
+    let again = mount.make(place(ROOT, "d"), NewNode::Directory, (0o644, OWNER), at(1), 30);
     assert_eq!(again, Local::Refused(Code::Exists));
-    done(mount.make(place(made.file, "x"), NewNode::File, MODE, at(1), 30));
+    done(mount.make(place(made.file, "x"), NewNode::File, (0o644, OWNER), at(1), 30));
     assert_eq!(mount.unlink(place(ROOT, "d"), true, at(1), 30), Local::Refused(Code::NotEmpty));
     assert_eq!(mount.unlink(place(ROOT, "d"), false, at(1), 30), Local::Refused(Code::IsADirectory));
     assert_eq!(mount.unlink(place(ROOT, "none"), false, at(1), 30), Local::Refused(Code::NotFound));
@@ -99,7 +99,7 @@ fn the_masters_judge_names_that_are_not_allowed() {
     for name in [".snapshot", ".", "..", "", "a/b", "a\0", &long] {
         assert_eq!(mount.look_up(ROOT, name.as_bytes(), at(0)), Found::Unknown, "{name}");
         assert_eq!(
-            mount.make(place(ROOT, name), NewNode::Directory, MODE, at(0), 5),
+            mount.make(place(ROOT, name), NewNode::Directory, (0o644, OWNER), at(0), 5),
             Local::NotHere,
             "{name}"
         );
@@ -111,7 +111,7 @@ fn the_masters_judge_names_that_are_not_allowed() {
     }
     for target in ["", "a\0", &"x".repeat(4097)] {
         let node = NewNode::Symlink { target: target.into() };
-        assert_eq!(mount.make(place(ROOT, "link"), node, MODE, at(0), 5), Local::NotHere);
+        assert_eq!(mount.make(place(ROOT, "link"), node, (0o644, OWNER), at(0), 5), Local::NotHere);
     }
     mount.linked(FileId(7));
     assert_eq!(mount.unlink(place(ROOT, "old"), false, at(0), 5), Local::NotHere, "it has two names");
@@ -120,9 +120,9 @@ fn the_masters_judge_names_that_are_not_allowed() {
 #[test]
 fn changes_are_sent_in_order_and_a_file_only_with_its_bytes() {
     let mut mount = mount();
-    done(mount.make(place(ROOT, "first"), NewNode::Directory, MODE, at(0), 30));
+    done(mount.make(place(ROOT, "first"), NewNode::Directory, (0o644, OWNER), at(0), 30));
     let new = file(&mut mount, "a", 500, at(0));
-    done(mount.make(place(ROOT, "last"), NewNode::Directory, MODE, at(0), 30));
+    done(mount.make(place(ROOT, "last"), NewNode::Directory, (0o644, OWNER), at(0), 30));
     mount.written(new, 9, 77);
     assert_eq!(mount.next_batch(false, at(10)), None, "more may follow");
     assert!(mount.closes_later(new));
@@ -186,7 +186,7 @@ fn attributes_of_a_new_file_are_sent_with_its_name() {
     let changes = mount.next_batch(true, at(1)).unwrap().1;
     assert!(matches!(changes[..], [Change { kind: ChangeKind::SetAttr { uid: Some(1), .. }, .. }]));
     assert_eq!(mount.set_attr(FileId(7), keep, None, at(1), 50), Local::NotHere, "others may write to it");
-    let known = new_attr(FileId(7), MODE, 10, 0);
+    let known = new_attr(FileId(7), 0o644, OWNER, 10, 0);
     done(mount.set_attr(FileId(7), keep, Some(known), at(1), 50));
 }
 
@@ -195,7 +195,7 @@ fn a_write_waits_for_a_delayed_time_unless_that_is_sent_with_the_name() {
     let (mut mount, old) = (mount(), FileId(7));
     let touch = AttrChange { mtime: SetTime::At(5), ..AttrChange::default() };
     assert!(!mount.must_send_before_write(old, 1));
-    done(mount.set_attr(old, touch, Some(new_attr(old, MODE, 10, 0)), at(1), 50));
+    done(mount.set_attr(old, touch, Some(new_attr(old, 0o644, OWNER, 10, 0)), at(1), 50));
     assert!(mount.must_send_before_write(old, 1));
     let new = file(&mut mount, "new", 200, at(1));
     done(mount.set_attr(new, touch, None, at(1), 60));
@@ -206,7 +206,7 @@ fn a_write_waits_for_a_delayed_time_unless_that_is_sent_with_the_name() {
 #[test]
 fn a_recalled_directory_is_returned_after_its_changes() {
     let mut mount = mount();
-    let sub = done(mount.make(place(ROOT, "sub"), NewNode::Directory, MODE, at(0), 30)).file;
+    let sub = done(mount.make(place(ROOT, "sub"), NewNode::Directory, (0o644, OWNER), at(0), 30)).file;
     let recalls = DirectoryRecalls { directories: vec![ROOT], all: false };
     mount.recalled(&recalls, at(1));
     assert!(mount.has_to_return() && mount.to_return().is_empty(), "its last change is not sent");
@@ -231,20 +231,20 @@ fn without_news_of_the_masters_nothing_is_answered_here() {
     let mut mount = mount();
     assert!(mount.is_valid(at(1999)) && !mount.is_valid(at(2000)));
     assert_eq!(mount.look_up(ROOT, b"new", at(2000)), Found::Unknown);
-    assert_eq!(mount.make(place(ROOT, "d"), NewNode::Directory, MODE, at(2000), 5), Local::NotHere);
+    assert_eq!(mount.make(place(ROOT, "d"), NewNode::Directory, (0o644, OWNER), at(2000), 5), Local::NotHere);
     mount.renewed(at(1800));
     assert_eq!(mount.look_up(ROOT, b"new", at(2000)), Found::Absent);
     assert!(!mount.lose(), "no change is lost");
     let mut mount = self::mount();
-    done(mount.make(place(ROOT, "d"), NewNode::Directory, MODE, at(0), 5));
+    done(mount.make(place(ROOT, "d"), NewNode::Directory, (0o644, OWNER), at(0), 5));
     assert!(mount.lose() && !mount.is_valid(at(1)));
 }
 
 #[test]
 fn renames_follow_the_rules_of_posix() {
     let mut mount = mount();
-    let a = done(mount.make(place(ROOT, "a"), NewNode::Directory, MODE, at(0), 30)).file;
-    let b = done(mount.make(place(ROOT, "b"), NewNode::Directory, MODE, at(0), 30)).file;
+    let a = done(mount.make(place(ROOT, "a"), NewNode::Directory, (0o644, OWNER), at(0), 30)).file;
+    let b = done(mount.make(place(ROOT, "b"), NewNode::Directory, (0o644, OWNER), at(0), 30)).file;
     let new = file(&mut mount, "f", 500, at(0));
     let mut rename = |from: Place, to: Place, replace| match mount.rename(from, to, replace, at(1), 31) {
         Local::Done((attr, replaced)) => Ok((attr.file, replaced)),
@@ -266,7 +266,7 @@ fn renames_follow_the_rules_of_posix() {
 fn programs_wait_while_changes_are_too_old_or_too_many() {
     let mut mount = mount();
     assert!(!mount.is_full(at(9000)));
-    done(mount.make(place(ROOT, "d"), NewNode::Directory, MODE, at(0), 5));
+    done(mount.make(place(ROOT, "d"), NewNode::Directory, (0o644, OWNER), at(0), 5));
     assert!(!mount.is_full(at(1000)) && mount.is_full(at(1001)));
 }
 
@@ -275,7 +275,7 @@ fn a_directory_is_returned_after_new_attributes_of_its_files() {
     let mut mount = mount();
     let keep =
         AttrChange { mode: Some(0o600), uid: None, gid: None, atime: SetTime::Keep, mtime: SetTime::Keep };
-    done(mount.set_attr(FileId(7), keep, Some(new_attr(FileId(7), MODE, 10, 0)), at(1), 50));
+    done(mount.set_attr(FileId(7), keep, Some(new_attr(FileId(7), 0o644, OWNER, 10, 0)), at(1), 50));
     mount.recalled(&DirectoryRecalls { directories: vec![ROOT], all: false }, at(1));
     assert!(mount.to_return().is_empty());
     mount.next_batch(true, at(1)).unwrap();
@@ -308,7 +308,7 @@ fn a_directory_that_is_recalled_while_it_is_requested_is_returned() {
 #[test]
 fn a_removed_directory_is_not_requested_again_before_the_masters_know() {
     let mut mount = mount();
-    let gone = done(mount.make(place(ROOT, "d"), NewNode::Directory, MODE, at(0), 5)).file;
+    let gone = done(mount.make(place(ROOT, "d"), NewNode::Directory, (0o644, OWNER), at(0), 5)).file;
     done(mount.unlink(place(ROOT, "d"), true, at(0), 5));
     assert!(!mount.begin_request(gone, at(0)), "a program that still works in it would create names there");
     mount.next_batch(true, at(0)).unwrap();
@@ -413,8 +413,8 @@ fn a_removed_file_still_awaits_its_bytes_if_its_name_was_left_to_the_masters() {
 #[ignore = "second tier: it takes long"]
 fn the_largest_directory_is_returned_even_while_a_program_fills_it() {
     let mut mount = mount();
-    let small = done(mount.make(place(ROOT, "small"), NewNode::Directory, MODE, at(1), 5)).file;
-    let large = done(mount.make(place(ROOT, "large"), NewNode::Directory, MODE, at(1), 5)).file;
+    let small = done(mount.make(place(ROOT, "small"), NewNode::Directory, (0o644, OWNER), at(1), 5)).file;
+    let large = done(mount.make(place(ROOT, "large"), NewNode::Directory, (0o644, OWNER), at(1), 5)).file;
     for n in 0..=400_000 {
         file_in(&mut mount, large, &n.to_string(), 1000 + n, at(1));
         // Programs wait while the queue is full.
@@ -501,7 +501,7 @@ fn refused_bytes_of_a_file_that_is_removed_much_later_hold_up_nothing() {
     let removed = file(&mut mount, "a", 500, at(0));
     assert!(mount.closes_later(removed));
     for n in 0..BATCH_CHANGES_MAX {
-        done(mount.make(place(ROOT, &n.to_string()), NewNode::Directory, MODE, at(0), 30));
+        done(mount.make(place(ROOT, &n.to_string()), NewNode::Directory, (0o644, OWNER), at(0), 30));
     }
     done(mount.unlink(place(ROOT, "a"), false, at(0), 30));
     assert_eq!(mount.next_batch(true, at(1)), None, "its bytes are under way");
