@@ -258,7 +258,7 @@ impl FileView {
         (self.length, self.visible, self.least) = (length, self.visible.min(length), self.least.min(length));
         if self.visible < length && (!self.is_open() || Mutant::LengthBeforeDrop.on()) {
             self.visible = length;
-            self.pages.forget_version();
+            self.pages.set_version(None);
         }
     }
 

@@ -56,11 +56,8 @@ impl Client {
     async fn adopt_policy(&self, mut files: Vec<FileId>) -> Result<()> {
         let mut first = 0;
         while !files.is_empty() {
-            files = unpack!(
-                self.mutate(Mutation::AdoptPolicy { files, first }).await?,
-                Unfinished,
-                "adopt a policy"
-            )?;
+            let reply = self.mutate(Mutation::AdoptPolicy { files, first }).await?;
+            files = unpack!(reply, Unfinished, "adopt a policy")?;
             first += ADOPTED_CHUNKS_MAX;
         }
         Ok(())

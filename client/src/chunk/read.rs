@@ -143,19 +143,13 @@ impl ChunkIo {
                 // unresponsive on every second attempt. The masters replace it only if it is really down.
                 let known = config.sealed.take();
                 self.refresh(&mut config, snapshot, tries % 2 == 1, deadline).await?;
-                match config
-                    .sealed
-                    .map(|sealed| sealed.saturating_sub(offset))
-                    .filter(|left| *left < len.into())
-                {
+                let left = config.sealed.map(|sealed| sealed.saturating_sub(offset));
+                match left.filter(|left| *left < len.into()) {
                     None => {}
                     // The stores discard truncated data, and the missing range must not be read as a hole.
                     Some(_) if snapshot == 0 => {
-                        return Err(Refusal::new(
-                            Code::BeyondEnd,
-                            "the file was truncated while it was read",
-                        )
-                        .into());
+                        let why = "the file was truncated while it was read";
+                        return Err(Refusal::new(Code::BeyondEnd, why).into());
                     }
                     // After a recovery of the masters, a snapshot can refer to more than is left of a chunk.
                     Some(0) => return Ok(vec![]),

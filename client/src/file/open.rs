@@ -219,8 +219,7 @@ impl OpenFile {
     /// Like `is_clean`, for a handle that has already seen the errors up to `known`.
     pub fn is_clean_for(&self, known: KnownErrors) -> bool {
         let Ok(state) = self.state.try_lock() else { return false };
-        let at_rest = state.gathered.is_empty() && state.ranges.is_empty();
-        at_rest && state.written.is_none() && !self.failures.has_new(known)
+        state.is_flushed() && state.written.is_none() && !self.failures.has_new(known)
     }
 
     /// What a crash would lose now, for a handle that has seen the errors up to `known`. An undelivered error
@@ -235,9 +234,8 @@ impl OpenFile {
     }
 
     fn unsaved_of(&self, state: &State, known: KnownErrors) -> Unsaved {
-        let is_durable = state.gathered.is_empty() && state.ranges.is_empty();
         match state.time_written() {
-            _ if !is_durable || self.failures.has_new(known) => Unsaved::Data,
+            _ if !state.is_flushed() || self.failures.has_new(known) => Unsaved::Data,
             Some(_) => Unsaved::Time,
             // Other clients invalidate their cached data only after a report, and that report must not change
             // the mtime.
@@ -279,8 +277,7 @@ impl OpenFile {
     /// locally since; otherwise the next access fetches the layout.
     pub async fn revalidate(&self, seen: Option<(StateVersion, ExactStat)>) {
         let mut state = self.state.lock().await;
-        let is_at_rest = state.gathered.is_empty() && state.ranges.is_empty();
-        let seen = seen.filter(|(since, _)| is_at_rest && *since == state.version);
+        let seen = seen.filter(|(since, _)| state.is_flushed() && *since == state.version);
         state.layout = seen.and_then(|(_, seen)| seen.layout).map(Arc::new);
         state.appender = None;
         state.bump_version();
@@ -428,6 +425,10 @@ impl State {
     /// both.
     fn is_described(&self) -> bool {
         self.was_described && self.made.is_none()
+    }
+
+    fn is_flushed(&self) -> bool {
+        self.gathered.is_empty() && self.ranges.is_empty()
     }
 
     fn bump_version(&mut self) {

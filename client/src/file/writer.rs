@@ -8,7 +8,7 @@ use client_core::InFlightLimit;
 use common::limits::WRITE_BYTES_MAX;
 use common::wire::ChunkConfig;
 use common::wire::client_master::{Attr, ChunkInfo, KEEP_ATTRIBUTES, MasterReply, Mutation};
-use common::{ChunkHandle, Code, Feature, FileId};
+use common::{ChunkHandle, Feature, FileId};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -110,8 +110,7 @@ impl FileWriter {
             let begin = Mutation::BeginPut { path: path.clone(), length, chunk, near: near.clone() };
             let begun = inner.layouts.make_chunk(begin, false).await;
             // The cluster may have been recovered from a backup of an earlier version.
-            let is_unknown =
-                matches!(&begun, Err(e) if matches!(e.code(), Some(Code::UnknownVersion | Code::BadBody)));
+            let is_unknown = begun.as_ref().is_err_and(Error::is_unsupported);
             known.store(!is_unknown, Ordering::Relaxed);
             if !is_unknown {
                 return begun;

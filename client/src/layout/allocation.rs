@@ -120,7 +120,7 @@ impl Layouts {
         let extended = match self.masters.mutate(Mutation::Extend { file, length }).await {
             // Fallback for old masters. `AddHole` never removes data either, but the file can become too long
             // if another client changes its length concurrently.
-            Err(Error::Refused(r)) if matches!(r.code, Code::UnknownVersion | Code::BadBody) => {
+            Err(error) if error.is_unsupported() => {
                 let (index, length) = (layout.chunks().len() as u32, length - layout.len());
                 self.masters.mutate(Mutation::AddHole { file, index, length }).await
             }

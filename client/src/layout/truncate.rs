@@ -103,9 +103,7 @@ impl Layouts {
                     continue;
                 }
                 // Old masters cannot check the epochs, so the client has to trust its own list of chunks.
-                Err(Error::Refused(r)) if matches!(r.code, Code::UnknownVersion | Code::BadBody) => {
-                    self.masters.mutate(change.clone()).await?
-                }
+                Err(error) if error.is_unsupported() => self.masters.mutate(change.clone()).await?,
                 done => done?,
             };
             let length = if let Mutation::Truncate { length, .. } = change { length } else { 0 };

@@ -88,7 +88,7 @@ impl Masters {
         let time_ns = match self.in_foreground(self.ask_until(&MasterRequest::Time, deadline)).await {
             Ok(MasterReply::Time(time_ns)) => Some(time_ns),
             Ok(_) => return Err(Error::Unexpected("read the clock of the masters")),
-            Err(error) if matches!(error.code(), Some(Code::BadBody | Code::UnknownVersion)) => None,
+            Err(error) if error.is_unsupported() => None,
             Err(error) => return Err(error),
         };
         let reading = Reading { time_ns, at: Instant::now() };

@@ -285,7 +285,7 @@ impl Reports {
         let sent = || self.state().sent_times.get(&file).copied();
         let before = sent();
         match self.masters.mutate(Mutation::Overwriting { file, mtime_ns: Some(mtime_ns) }).await {
-            Err(Error::Refused(r)) if matches!(r.code, Code::UnknownVersion | Code::BadBody) => {
+            Err(error) if error.is_unsupported() => {
                 self.state().lacks_announcements = true;
                 return Ok(());
             }

@@ -2,10 +2,10 @@
 
 use crate::masters::unpack;
 use crate::stat::ReportedLength;
-use crate::{Attr, CachedStat, Client, Error, ExactStat, Result};
+use crate::{Attr, CachedStat, Client, ExactStat, Result};
 use common::limits::XATTR_VALUE_BYTES_MAX;
 use common::wire::client_master::{
-    ExpectedKind, FileKind, MasterReply, MasterRequest, Mutation, NameChange, ORPHANS_MAX, Owner,
+    ExpectedKind, FileKind, MasterRequest, Mutation, NameChange, ORPHANS_MAX, Owner,
 };
 use common::{Code, FileId, Refusal};
 use std::time::Instant;
@@ -162,10 +162,8 @@ impl Client {
     pub async fn orphans_among(&self, files: &[FileId]) -> Result<Vec<FileId>> {
         let mut orphans = vec![];
         for files in files.chunks(ORPHANS_MAX) {
-            match self.ask(MasterRequest::Orphans { files: files.to_vec() }).await? {
-                MasterReply::Orphans(files) => orphans.extend(files),
-                _ => return Err(Error::Unexpected("files without a name")),
-            }
+            let reply = self.ask(MasterRequest::Orphans { files: files.to_vec() }).await?;
+            orphans.extend(unpack!(reply, Orphans, "files without a name")?);
         }
         Ok(orphans)
     }

@@ -35,7 +35,7 @@ impl Client {
     #[doc(hidden)]
     pub async fn fence_writes(&self, ended: WriterIds) -> Result<()> {
         match self.mutate(Mutation::Fence { last: ended.fence() }).await {
-            Err(error) if matches!(error.code(), Some(Code::BadBody | Code::UnknownVersion)) => Ok(()),
+            Err(error) if error.is_unsupported() => Ok(()),
             fenced => fenced.map(drop),
         }
     }

@@ -64,6 +64,11 @@ pub(crate) fn check_writable(file: FileId) -> Result<(), Error> {
 }
 
 impl Error {
+    /// Whether the masters have refused a request because their build or state machine version is too old.
+    pub(crate) fn is_unsupported(&self) -> bool {
+        matches!(self.code(), Some(Code::UnknownVersion | Code::BadBody))
+    }
+
     /// The code of a refusal.
     pub fn code(&self) -> Option<Code> {
         match self {

@@ -68,8 +68,4 @@ impl Pages {
     pub fn set_version(&mut self, version: Option<Version>) {
         self.version = version;
     }
-
-    pub fn forget_version(&mut self) {
-        self.version = None;
-    }
 }

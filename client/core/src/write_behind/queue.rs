@@ -185,18 +185,11 @@ impl Queue {
     pub fn close_is_durable(&mut self, file: FileId, length: u64) {
         let Some(new) = self.uncreated.get_mut(&file) else { return };
         new.closed_length = new.closed_length.max(length);
-        let length = new.closed_length;
-        // `end_close` returns `false` if a program has reopened the file.
-        if self.end_close(file) {
-            self.set_bytes(file, Bytes::Durable { length });
-        }
-    }
-
-    /// Ends the flush for one close. Returns whether all data of the file is now flushed.
-    pub fn end_close(&mut self, file: FileId) -> bool {
-        let Some(new) = self.uncreated.get_mut(&file) else { return false };
         new.closes = new.closes.saturating_sub(1);
-        new.closes == 0 && new.bytes == Some(Bytes::Closing)
+        // The state is `Open` instead if a program has reopened the file.
+        if new.closes == 0 && new.bytes == Some(Bytes::Closing) {
+            new.bytes = Some(Bytes::Durable { length: new.closed_length });
+        }
     }
 
     fn is_in_flight(&self, change: u64) -> bool {

@@ -182,10 +182,8 @@ impl OpenFile {
     /// Schedules the seal of the last chunk. Call this when the file is complete and has no more writers.
     pub fn seal_later(&self) {
         let Ok(state) = self.state.try_lock() else { return };
-        let is_at_rest = state.gathered.is_empty() && state.ranges.is_empty();
-        if let Some(last) =
-            state.layout.as_ref().and_then(|layout| layout.chunks().last()).filter(|_| is_at_rest)
-        {
+        let last = state.layout.as_ref().and_then(|layout| layout.chunks().last());
+        if let Some(last) = last.filter(|_| state.is_flushed()) {
             self.client.seal_later(self.file, &last.config);
         }
     }

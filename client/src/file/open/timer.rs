@@ -147,6 +147,6 @@ impl OpenFile {
             // `fsync` and `close` return the error.
             let _ = self.send(state).await;
         }
-        state.gathered.is_empty() && state.ranges.is_empty()
+        state.is_flushed()
     }
 }

@@ -167,11 +167,8 @@ impl OpenFile {
             }
         };
         let last = state.layout.as_ref().and_then(|layout| layout.chunks().last());
-        match last
-            .filter(|last| appender.is_at(&last.config))
-            .map(|last| last.start)
-            .zip(state.layout.as_mut())
-        {
+        let start = last.filter(|last| appender.is_at(&last.config)).map(|last| last.start);
+        match start.zip(state.layout.as_mut()) {
             Some((start, layout)) => {
                 Arc::make_mut(layout).set_last_length(offset + record.len() as u64 - start)
             }
