@@ -10,7 +10,6 @@ pub(crate) mod master_list;
 pub(crate) mod name_cache;
 
 use crate::support::boot_time::boot_time;
-use crate::support::error::ASK;
 use crate::support::in_flight::Requests;
 use crate::support::request_counts::RequestCounts;
 use crate::support::waits::Waits;
@@ -353,16 +352,16 @@ impl Masters {
                 Ok(reply) => Ok((reply, grant)),
                 Err(Unanswered::Refused(refusal)) => Err(refusal.into()),
                 Err(Unanswered::Late { ms, last }) => {
-                    let action = match request {
-                        MasterRequest::Mutate { .. } | MasterRequest::Condemn { .. } => {
-                            "have the masters change metadata".into()
-                        }
-                        _ if matches!(wait, Wait::Change) => "change the group of masters".into(),
-                        _ => format!("{ASK}the masters"),
-                    };
                     let is_old = attempts.lock().expect("never poisoned").are_over(boot_time());
                     let last = if is_old { FORGOTTEN.into() } else { last };
-                    Err(Error::Unknown { action, ms, last })
+                    let action = match request {
+                        MasterRequest::Mutate { .. } | MasterRequest::Condemn { .. } => {
+                            "have the masters change metadata"
+                        }
+                        _ if matches!(wait, Wait::Change) => "change the group of masters",
+                        _ => return Err(Error::unanswered_query("the masters", ms, last)),
+                    };
+                    Err(Error::Unknown { action: action.into(), ms, last })
                 }
             }
         })

@@ -2,7 +2,7 @@
 
 use crate::admin::s3_keys::NO_S3_KEYS;
 use crate::masters::unpack;
-use crate::support::error::{ASK, if_supported, needs_upgrade};
+use crate::support::error::{if_supported, needs_upgrade};
 use crate::{Client, ClientFile, Error, Result};
 use common::wire::Caller;
 use common::wire::access::{AccessReply, AccessRequest, Applicant, MemberItem, PlainCaller, Role};
@@ -138,11 +138,8 @@ impl Client {
             // The masters serve this client without a certificate, so they serve everybody.
             return Ok(Security::Open);
         }
-        let unknown = |last: String| Error::Unknown {
-            action: format!("{ASK}the leading master without a certificate"),
-            ms: DIAL_LIMIT.as_millis() as u64,
-            last,
-        };
+        let ms = DIAL_LIMIT.as_millis() as u64;
+        let unknown = |last| Error::unanswered_query("the leading master without a certificate", ms, last);
         let leader = status.masters.iter().find(|(id, ..)| Some(*id) == status.leader);
         let (_, addr, _) = leader.ok_or_else(|| unknown("no master leads".into()))?;
         let limit = self.inner.masters.group().round_trip().for_reply(DIAL_LIMIT);

@@ -1,7 +1,7 @@
 //! The state of single masters, and changes of their group.
 
 use crate::masters::STATUS_LIMIT;
-use crate::support::error::{ASK, needs_upgrade};
+use crate::support::error::needs_upgrade;
 use crate::{Client, Error, Result};
 use common::Feature;
 use common::wire::client_master::{MasterChange, MasterIdentity, MasterReply, MasterRequest, Status};
@@ -53,7 +53,7 @@ impl Client {
         let (began, request) = (Instant::now(), MasterRequest::SlowRequests);
         let late = |last: String| {
             let ms = began.elapsed().as_millis() as u64;
-            Error::Unknown { action: format!("{ASK}the master at {addr}"), ms, last }
+            Error::unanswered_query(format!("the master at {addr}"), ms, last)
         };
         let conn = self.inner.masters.group().dial(addr).await.map_err(|e| late(e.to_string()))?;
         match conn.call::<_, MasterReply>(&request, 0, vec![], STATUS_LIMIT).await {

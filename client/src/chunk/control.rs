@@ -4,7 +4,6 @@ use super::{Attempt, ChunkIo, FailedAttempt};
 use crate::chunk::connections::Class;
 use crate::chunk::write::WRITE_LIMIT;
 use crate::support::backoff::Backoff;
-use crate::support::error::ASK;
 use crate::{Error, Result};
 use client_core::RetryAction;
 use common::limits::{APPLY_TIMEOUT_MS, CUT_KNOWN_MS};
@@ -74,7 +73,8 @@ impl ChunkIo {
                     Err(failure) => failure,
                 };
                 if backoff.is_over() {
-                    return Err(backoff.unknown(format!("{ASK}for the length of {}", config.handle), last));
+                    let subject = format!("for the length of {}", config.handle);
+                    return Err(Error::unanswered_query(subject, backoff.elapsed_ms(), last));
                 }
                 self.refresh(config, snapshot, silent, deadline).await?;
                 backoff.pause().await;

@@ -29,6 +29,10 @@ impl Backoff {
 
     /// The error for a request that is given up without an answer. `last` is the result of its last attempt.
     pub fn unknown(&self, action: String, last: String) -> Error {
-        Error::Unknown { action, ms: self.began.elapsed().as_millis() as u64, last }
+        Error::Unknown { action, ms: self.elapsed_ms(), last }
+    }
+
+    pub fn elapsed_ms(&self) -> u64 {
+        self.began.elapsed().as_millis() as u64
     }
 }

@@ -32,12 +32,13 @@ pub enum Error {
     },
 }
 
-/// Prefix of actions that change nothing.
-pub(crate) const ASK: &str = "ask ";
+/// Marks the `action` of a read-only request; only `Error::unanswered_query` adds it. Programs construct and
+/// match `Error::Unknown`, so that variant cannot get a field for this.
+const QUERY_PREFIX: &str = "ask ";
 
 /// What an error message says about the outcome of an action without an answer.
 fn outcome(action: &str) -> &'static str {
-    if action.starts_with(ASK) { "" } else { "; whether it was done is not known" }
+    if action.starts_with(QUERY_PREFIX) { "" } else { "; whether it was done is not known" }
 }
 
 /// The answer to a request; `None` from masters of an earlier build, which cannot decode it.
@@ -64,6 +65,11 @@ pub(crate) fn check_writable(file: FileId) -> Result<(), Error> {
 }
 
 impl Error {
+    /// The timeout of a read-only request, whose message need not warn of an unknown outcome.
+    pub(crate) fn unanswered_query(subject: impl std::fmt::Display, ms: u64, last: String) -> Error {
+        Error::Unknown { action: format!("{QUERY_PREFIX}{subject}"), ms, last }
+    }
+
     /// Whether the masters have refused a request because their build or state machine version is too old.
     pub(crate) fn is_unsupported(&self) -> bool {
         matches!(self.code(), Some(Code::UnknownVersion | Code::BadBody))
@@ -90,9 +96,9 @@ mod tests {
 
     #[test]
     fn only_after_a_change_its_outcome_is_unknown() {
-        let late =
-            |action: &str| Error::Unknown { action: action.into(), ms: 5, last: "none".into() }.to_string();
-        assert_eq!(late("ask the masters"), "ask the masters: no answer within 5 ms (last: none)");
-        assert!(late("change the metadata").contains("whether it was done is not known"));
+        let query = Error::unanswered_query("the masters", 5, "none".into());
+        assert_eq!(query.to_string(), "ask the masters: no answer within 5 ms (last: none)");
+        let change = Error::Unknown { action: "change the metadata".into(), ms: 5, last: "none".into() };
+        assert!(change.to_string().contains("whether it was done is not known"));
     }
 }
