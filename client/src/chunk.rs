@@ -14,13 +14,13 @@ pub(crate) mod writer;
 
 use crate::masters::{Masters, unpack};
 use crate::{Config, Error, Result};
-use client_core::{Hedge, RetryAction, Timeout, next_after};
+use client_core::{Hedge, RetryAction, Timeout, retry_action};
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply, LimitedRequest};
 use common::wire::client_master::{MasterReply, MasterRequest};
 use common::wire::{ChunkConfig, StoreInfo};
 use common::{ChunkHandle, Code, Refusal, StoreId};
 use common_net::{Conn, Frame, NetError, Patience, Payload, Progress};
-use connections::{Class, Conns, is_far};
+use connections::{Conns, TrafficClass, is_far};
 use direct_read::LocalStores;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -28,11 +28,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
-use write::PUSH_QUIET_MS;
+use write::PUSH_STALL_MS;
 use writer::Writer;
 
 /// Time limit for asking the masters whether a store has another address.
-const TABLE_LIMIT: Duration = Duration::from_millis(100);
+const ADDRESS_LOOKUP_TIMEOUT: Duration = Duration::from_millis(100);
 /// Pause between retries while no server is available or has free space.
 pub(crate) const SPACE_PAUSE: Duration = Duration::from_millis(100);
 
@@ -55,7 +55,7 @@ impl FailedAttempt {
 
     fn refused(refusal: Refusal) -> FailedAttempt {
         let next =
-            if refusal.code == Code::NoSuchStore { RetryAction::Refresh } else { next_after(refusal.code) };
+            if refusal.code == Code::NoSuchStore { RetryAction::Refresh } else { retry_action(refusal.code) };
         // A store without a lease serves no requests. If a client reports it, the masters choose another
         // primary.
         let silent = refusal.code == Code::NotInSession;
@@ -92,7 +92,7 @@ pub(crate) struct ChunkIo {
     retries: AtomicU64,
     hedged_reads: AtomicU64,
     /// Timeout for sending data along a chain of stores.
-    pushing: Mutex<Timeout>,
+    push_timeout: Mutex<Timeout>,
     /// Stores on this host.
     local: Arc<LocalStores>,
     /// The callback of `Client::look_before_sending`.
@@ -110,7 +110,7 @@ impl ChunkIo {
             hedge: Mutex::default(),
             retries: AtomicU64::new(0),
             hedged_reads: AtomicU64::new(0),
-            pushing: Mutex::new(Timeout::new(PUSH_QUIET_MS)),
+            push_timeout: Mutex::new(Timeout::new(PUSH_STALL_MS)),
             local: Arc::default(),
             before_sending: OnceLock::new(),
         }
@@ -143,10 +143,10 @@ impl ChunkIo {
         unpack!(self.masters.ask(MasterRequest::Config { handle, snapshot: 0 }).await?, Config, "config")
     }
 
-    pub async fn conn(&self, store: StoreId, class: Class) -> std::result::Result<Conn, NetError> {
+    pub async fn conn(&self, store: StoreId, class: TrafficClass) -> std::result::Result<Conn, NetError> {
         if self.conns.may_have_moved(store, class) {
             // Without an answer of the masters, the known address is tried.
-            self.masters.within(TABLE_LIMIT, self.stores()).boxed().await;
+            self.masters.within(ADDRESS_LOOKUP_TIMEOUT, self.stores()).boxed().await;
         }
         self.conns.get(self.masters.cluster(), store, class).await
     }
@@ -161,7 +161,7 @@ impl ChunkIo {
 
     /// The timeouts for a transfer: `near` on a local network. A distant client waits up to its deadline, as
     /// long as data moves.
-    fn patience_on(&self, conn: &Conn, near: Patience) -> Patience {
+    fn timeouts_for(&self, conn: &Conn, near: Patience) -> Patience {
         match is_far(conn.round_trip()) {
             true => Patience { most: near.most.max(self.config.deadline), ..near },
             false => near,
@@ -201,7 +201,7 @@ impl ChunkIo {
                 self.stores().await?;
             }
             if silent && config.primary == before {
-                self.conns.needs(self.masters.cluster(), before);
+                self.conns.reconnect_soon(self.masters.cluster(), before);
             }
             Ok(())
         })
@@ -238,7 +238,7 @@ impl ChunkIo {
         payload: Payload,
         limit: Duration,
     ) -> Attempt<ClientChunkReply> {
-        let conn = self.conn(store, Class::Control).await?;
+        let conn = self.conn(store, TrafficClass::Control).await?;
         let answer = self.send_to_store(&conn, config, store, request, payload, None).await?;
         Ok(conn.answer(answer, limit).await?.0)
     }

@@ -43,10 +43,10 @@ impl Layouts {
     }
 
     /// All chunks of a file, with the exact length of the last one.
-    pub async fn exact(&self, file: FileId) -> Result<Layout> {
+    pub async fn fetch_exact(&self, file: FileId) -> Result<Layout> {
         let deadline = self.masters.deadline();
         loop {
-            match self.with_exact_length(self.reported(file).await?).await {
+            match self.with_exact_length(self.fetch_reported(file).await?).await {
                 // Another client has truncated the file since the masters answered.
                 Err(e) if has_chunk_changed(&e) && Instant::now() < deadline => {}
                 done => return done,
@@ -55,7 +55,7 @@ impl Layouts {
     }
 
     /// All chunks of a file. An open last chunk has the length last reported to the masters.
-    pub async fn reported(&self, file: FileId) -> Result<Layout> {
+    pub async fn fetch_reported(&self, file: FileId) -> Result<Layout> {
         let mut chunks: Vec<ChunkInfo> = vec![];
         loop {
             let limit = common::limits::LAYOUT_PAGE_MAX;

@@ -26,7 +26,7 @@ pub use chunk::direct_read::{LARGE_BYTES, LocalRead, Uncached};
 pub use chunk::early_read::EarlyRead;
 pub use client_core::ReadAhead;
 pub use client_core::file_view;
-pub use client_core::names::{KernelDrop, KernelTimes};
+pub use client_core::names::{KernelInvalidation, KernelTimes};
 pub use client_core::write_behind;
 pub use common::wire::chunk_master::StoreDetails;
 pub use common::wire::client_master::{
@@ -50,10 +50,10 @@ pub use file::whole_files::Copied;
 pub use file::writer::{FileWriter, HOLE_BYTES_MIN};
 pub use masters::activity::set_program_name;
 pub use masters::credentials::{CredentialFile as ClientFile, credentials_dir, read_client_file};
-pub use masters::name_cache::DropInKernel;
+pub use masters::name_cache::InvalidateInKernel;
 pub use metadata::posix::Changes;
 #[expect(deprecated, reason = "programs may still use them")]
-pub use released::{Found, Known, Moment, Seen, Story};
+pub use released::{DropInKernel, Found, KernelDrop, Known, Moment, Seen, Story};
 pub use stat::{CachedStat, DirEntry, ExactStat};
 pub use support::boot_time::boot_time;
 pub use support::error::Error;
@@ -74,7 +74,7 @@ use metadata::seals::Seals;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use support::waits::Waits;
+use support::waits::WaitReporter;
 
 /// A result of this library.
 pub type Result<T> = std::result::Result<T, Error>;
@@ -103,7 +103,7 @@ struct Inner {
 impl Client {
     /// Connects to a cluster.
     pub async fn connect(config: Config) -> Result<Client> {
-        Client::connect_with(config, Waits::default()).await
+        Client::connect_with(config, WaitReporter::default()).await
     }
 
     /// Connects to a cluster. If something takes longer than a second, `tell` is called with what the client
@@ -112,10 +112,10 @@ impl Client {
         config: Config,
         tell: impl Fn(&dyn std::fmt::Display) + Send + Sync + 'static,
     ) -> Result<Client> {
-        Client::connect_with(config, Waits::with_callback(tell)).await
+        Client::connect_with(config, WaitReporter::with_callback(tell)).await
     }
 
-    fn connect_with(config: Config, waits: Waits) -> BoxFuture<'static, Result<Client>> {
+    fn connect_with(config: Config, waits: WaitReporter) -> BoxFuture<'static, Result<Client>> {
         Box::pin(async move {
             let client = Client::unconnected(config, waits)?;
             client.stores().await?;
@@ -126,10 +126,10 @@ impl Client {
     /// Creates a client that connects when it is first used. So it can also send requests that need no
     /// leader.
     pub fn new(config: Config) -> Result<Client> {
-        Client::unconnected(config, Waits::default())
+        Client::unconnected(config, WaitReporter::default())
     }
 
-    fn unconnected(config: Config, waits: Waits) -> Result<Client> {
+    fn unconnected(config: Config, waits: WaitReporter) -> Result<Client> {
         if config.masters.is_empty() {
             return Err(Refusal::new(Code::BadArgument, "no master's address is given").into());
         }
@@ -200,7 +200,7 @@ impl Client {
     /// at the masters. Send no further requests through its clones.
     pub async fn close(self) {
         self.inner.uploads.wait_for_deletions().await;
-        self.inner.reports.send_with_patience().await;
+        self.inner.reports.send_with_timeout().await;
         self.within(Duration::from_millis(500), self.inner.masters.end()).await;
     }
 

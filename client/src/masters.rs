@@ -12,11 +12,11 @@ pub(crate) mod name_cache;
 use crate::support::boot_time::boot_time;
 use crate::support::in_flight::Requests;
 use crate::support::request_counts::RequestCounts;
-use crate::support::waits::Waits;
+use crate::support::waits::WaitReporter;
 use crate::{Config, Error, Result};
 use capabilities::Capabilities;
 use certificate::Certificate;
-use client_core::names::Asked;
+use client_core::names::PendingLookup;
 use client_core::{Attempts, Ticket};
 use common::limits::{CLIENT_RETURN_WINDOW, CLIENT_WINDOW};
 use common::wire::Caller;
@@ -34,14 +34,14 @@ use std::time::{Duration, Instant};
 use tokio::time::timeout_at;
 
 /// Time limit for asking one master for its state.
-pub(crate) const STATUS_LIMIT: Duration = Duration::from_millis(500);
+pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The error text for a mutation that is too old to be retried safely.
-const FORGOTTEN: &str =
+const TOO_OLD_TO_RETRY: &str =
     "the masters may not recognise it any more; look whether it was done, and repeat it if not";
 
 /// A request that takes longer than this logs a warning. A leader election takes less.
-const SLOW: Duration = Duration::from_secs(5);
+const WARN_AFTER: Duration = Duration::from_secs(5);
 
 /// The content of a `MasterReply` of this variant. Any other variant is `Error::Unexpected` for the action.
 macro_rules! unpack {
@@ -69,7 +69,7 @@ pub(crate) struct Masters {
     holder: Mutex<Option<ClientId>>,
     /// The names and attributes that a mount has in its cache.
     names: OnceLock<Arc<NameCache>>,
-    waits: Waits,
+    waits: WaitReporter,
     counts: RequestCounts,
     reported: activity::Reported,
     /// Whether the warning about slow requests was logged, and no reply has arrived since.
@@ -100,7 +100,7 @@ fn is_change(request: &MasterRequest) -> bool {
 }
 
 impl Masters {
-    pub fn new(config: Arc<Config>, waits: Waits) -> Masters {
+    pub fn new(config: Arc<Config>, waits: WaitReporter) -> Masters {
         let introduction = Introduction {
             caller: Caller::Client,
             cluster: config.cluster.unwrap_or_default(),
@@ -143,7 +143,7 @@ impl Masters {
         &self.counts
     }
 
-    pub fn waits(&self) -> &Waits {
+    pub fn waits(&self) -> &WaitReporter {
         &self.waits
     }
 
@@ -158,7 +158,7 @@ impl Masters {
     }
 
     /// Sends requests about names with this id from now on.
-    pub fn act_as(&self, holder: ClientId) {
+    pub fn set_delegation_holder(&self, holder: ClientId) {
         *self.holder.lock().expect("never poisoned") = Some(holder);
     }
 
@@ -197,7 +197,7 @@ impl Masters {
 
     /// Collects the pages of a list. `request` asks for what follows the last item so far. `page` returns the items
     /// of a reply, and whether more may follow.
-    pub async fn ask_pages<T>(
+    pub async fn fetch_all_pages<T>(
         self: &Arc<Self>,
         request: impl Fn(Option<&T>) -> MasterRequest,
         page: impl Fn(MasterReply) -> Result<(Vec<T>, bool)>,
@@ -224,10 +224,14 @@ impl Masters {
 
     /// Wraps a request with the client's cache lease and, if it is about names, with the client's id as a
     /// holder of delegations. `None` if neither applies.
-    fn introduced(&self, request: &MasterRequest, by: Option<CacheLeaseRef>) -> Option<Box<MasterRequest>> {
+    fn wrap_request(
+        &self,
+        request: &MasterRequest,
+        lease_ref: Option<CacheLeaseRef>,
+    ) -> Option<Box<MasterRequest>> {
         let holder = (*self.holder.lock().expect("never poisoned")).filter(|_| request.is_about_names());
         let request = || wire::encode(request);
-        Some(Box::new(match (by, holder) {
+        Some(Box::new(match (lease_ref, holder) {
             (Some(CacheLeaseRef { lease, number }), holder) => MasterRequest::Cached(CachedRequest {
                 mount: lease.mount,
                 lease: Some(lease),
@@ -260,7 +264,7 @@ impl Masters {
         };
         let mut answer = std::pin::pin!(self.group.ask_while(&may_send, sent, wait, deadline));
         // The warning needs no timer: an unanswered request is polled again at each retry.
-        let mut slow_at = matches!(wait, Wait::Short | Wait::LongPoll).then(|| Instant::now() + SLOW);
+        let mut slow_at = matches!(wait, Wait::Short | Wait::LongPoll).then(|| Instant::now() + WARN_AFTER);
         let mut is_sent = false;
         let answer = std::future::poll_fn(|cx| {
             let polled = answer.as_mut().poll(cx);
@@ -271,7 +275,7 @@ impl Masters {
             {
                 tracing::warn!(
                     "the masters have not answered a request for {} s: programs wait",
-                    SLOW.as_secs()
+                    WARN_AFTER.as_secs()
                 );
             }
             polled
@@ -288,32 +292,32 @@ impl Masters {
 
     /// Repeats a request until a leader answers or the deadline passes.
     pub async fn ask_until(&self, request: &MasterRequest, deadline: Instant) -> Result<MasterReply> {
-        let attempts = if is_change(request) { Attempts::of_change() } else { Attempts::of_question() };
-        self.ask_again(request, None, deadline, &Mutex::new(attempts)).await.map(|(reply, _)| reply)
+        let attempts = if is_change(request) { Attempts::of_change() } else { Attempts::of_query() };
+        self.ask_with_retries(request, None, deadline, &Mutex::new(attempts)).await.map(|(reply, _)| reply)
     }
 
     /// Like `ask`, under a mount's cache lease. Also returns which parts of the reply may be cached.
-    pub async fn ask_for_cache(
+    pub async fn ask_under_lease(
         self: &Arc<Self>,
         request: MasterRequest,
-        asked: &Asked,
+        pending: &PendingLookup,
     ) -> Result<(MasterReply, Option<CacheGrant>)> {
-        let by = asked.lease.map(|lease| CacheLeaseRef { lease, number: 0 });
-        let attempts = Mutex::new(Attempts::of_question());
-        self.in_foreground(self.ask_again(&request, by, self.deadline(), &attempts)).await
+        let lease_ref = pending.lease.map(|lease| CacheLeaseRef { lease, number: 0 });
+        let attempts = Mutex::new(Attempts::of_query());
+        self.in_foreground(self.ask_with_retries(&request, lease_ref, self.deadline(), &attempts)).await
     }
 
     /// Sends a request, retries it as far as `attempts` and the deadline allow, and unwraps the reply.
-    fn ask_again<'a>(
+    fn ask_with_retries<'a>(
         &'a self,
         request: &'a MasterRequest,
-        by: Option<CacheLeaseRef>,
+        lease_ref: Option<CacheLeaseRef>,
         deadline: Instant,
         attempts: &'a Mutex<Attempts>,
     ) -> BoxFuture<'a, Result<(MasterReply, Option<CacheGrant>)>> {
         Box::pin(async move {
-            let introduced = self.introduced(request, by);
-            let sent = introduced.as_deref().unwrap_or(request);
+            let wrapped = self.wrap_request(request, lease_ref);
+            let sent = wrapped.as_deref().unwrap_or(request);
             let wait = wait_for(request);
             let had_certificate = self.certificate.exists();
             let mut answer = self.ask_leader(request, sent, wait, deadline, attempts).await;
@@ -322,7 +326,7 @@ impl Masters {
             if matches!(&answer, Err(Unanswered::Refused(refusal)) if refusal.code == Code::UnknownVersion)
                 && !had_certificate
                 && matches!(
-                    timeout_at(deadline.into(), self.certificate.look_again(self.cluster())).await,
+                    timeout_at(deadline.into(), self.certificate.find_if_missing(self.cluster())).await,
                     Ok(true)
                 )
             {
@@ -352,8 +356,8 @@ impl Masters {
                 Ok(reply) => Ok((reply, grant)),
                 Err(Unanswered::Refused(refusal)) => Err(refusal.into()),
                 Err(Unanswered::Late { ms, last }) => {
-                    let is_old = attempts.lock().expect("never poisoned").are_over(boot_time());
-                    let last = if is_old { FORGOTTEN.into() } else { last };
+                    let is_old = attempts.lock().expect("never poisoned").have_expired(boot_time());
+                    let last = if is_old { TOO_OLD_TO_RETRY.into() } else { last };
                     let action = match request {
                         MasterRequest::Mutate { .. } | MasterRequest::Condemn { .. } => {
                             "have the masters change metadata"
@@ -381,8 +385,8 @@ impl Masters {
     pub fn mutate_until(&self, mutation: Mutation, deadline: Instant) -> BoxFuture<'_, Result<MasterReply>> {
         Box::pin(async move {
             let own = self.names.get().map(|names| names.begin_change(&mutation));
-            let by = own.as_ref().and_then(|own| own.by());
-            let done = self.mutate_again(mutation, by, deadline, Attempts::of_change()).await;
+            let lease_ref = own.as_ref().and_then(|own| own.lease_ref());
+            let done = self.mutate_with_retries(mutation, lease_ref, deadline, Attempts::of_change()).await;
             if let Some(own) = own {
                 own.end(&done).await;
             }
@@ -390,10 +394,10 @@ impl Masters {
         })
     }
 
-    async fn mutate_again(
+    async fn mutate_with_retries(
         &self,
         mutation: Mutation,
-        by: Option<CacheLeaseRef>,
+        lease_ref: Option<CacheLeaseRef>,
         deadline: Instant,
         attempts: Attempts,
     ) -> Result<(MasterReply, Option<CacheGrant>)> {
@@ -407,18 +411,20 @@ impl Masters {
             let Ticket { request, lowest } = open.ticket();
             let mutation = mutation.clone();
             let change = MasterRequest::Mutate { request, lowest, mutation };
-            match self.ask_again(&change, by, deadline, &attempts).await {
+            match self.ask_with_retries(&change, lease_ref, deadline, &attempts).await {
                 // The masters have expired this client, for example a mount that was idle overnight. A retry
                 // under a new id is safe: had they applied an earlier attempt, they would remember the client
                 // for as long as `attempts` allows retries.
-                Err(Error::Refused(r)) if r.code == Code::Forgotten => self.requests.forgotten(request),
+                Err(Error::Refused(r)) if r.code == Code::Forgotten => {
+                    self.requests.on_client_forgotten(request)
+                }
                 done => return done,
             }
         }
     }
 
     /// Whether a delayed duplicate of a mutation can still reach the masters.
-    pub fn have_late_copies(&self) -> bool {
+    pub fn may_have_duplicates(&self) -> bool {
         self.has_repeated.load(Ordering::Acquire)
     }
 
@@ -427,7 +433,7 @@ impl Masters {
     /// requests.
     pub async fn end(self: &Arc<Self>) {
         self.report_last().await;
-        if !self.have_late_copies() {
+        if !self.may_have_duplicates() {
             // Errors do not matter, since the masters forget idle clients by themselves.
             let _ = self.mutate(Mutation::EndClient).await;
         }
@@ -436,7 +442,7 @@ impl Masters {
 
     /// The identity of the master at an address, and what it knows of its group.
     pub async fn identity_of(&self, addr: &str) -> Option<MasterIdentity> {
-        self.group.dial(addr).await.ok()?.identify(STATUS_LIMIT).await.ok()
+        self.group.dial(addr).await.ok()?.identify(STATUS_TIMEOUT).await.ok()
     }
 }
 

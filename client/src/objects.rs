@@ -109,14 +109,14 @@ impl Bucket {
     /// # Errors
     /// `NotFound` if there is no such object, `NoBucket` if there is no bucket.
     pub async fn stat(&self, key: &[u8]) -> Result<Object> {
-        self.measure(self.look_up(key, false).await?).await
+        self.with_exact_length(self.look_up(key, false).await?).await
     }
 
     /// Checks that this key may be written, before data is sent. Returns the object that has it now.
     pub async fn stat_to_write(&self, key: &[u8]) -> Result<Option<Object>> {
         match self.look_up(key, true).await {
             Err(error) if error.code() == Some(Code::NotFound) => Ok(None),
-            found => self.measure(found?).await.map(Some),
+            found => self.with_exact_length(found?).await.map(Some),
         }
     }
 
@@ -154,7 +154,7 @@ impl Bucket {
             };
         match reply {
             MasterReply::Object(ObjectReply::PagePlus(mut page, open)) => {
-                self.measure_page(&mut page, open).await.map(|()| page)
+                self.correct_lengths(&mut page, open).await.map(|()| page)
             }
             MasterReply::Object(ObjectReply::Page(page)) => Ok(page),
             _ => Err(Error::Unexpected("list objects")),
@@ -193,7 +193,7 @@ impl Bucket {
         };
         let info = self.put_from(key, source, put).await?;
         if let Content::Staged(staged) = content {
-            staged.is_named();
+            staged.mark_named();
         }
         Ok(info)
     }
@@ -207,7 +207,7 @@ impl Bucket {
         self.report_length(key, condition).await?;
         let (bucket, key, trash) = (self.at.clone(), key.into(), self.trash);
         let put = PutObject { bucket, key, source, condition, tag, attributes, trash };
-        match self.fenced(Mutation::PutObject(Box::new(put))).await? {
+        match self.mutate_or_fence(Mutation::PutObject(Box::new(put))).await? {
             MasterReply::Object(ObjectReply::Put(info)) => Ok(info),
             _ => Err(Error::Unexpected("put an object")),
         }
@@ -252,7 +252,7 @@ impl Bucket {
                     self.report_length(key, *condition).await?;
                 }
             }
-            match self.fenced(Mutation::DeleteObjects(self.deleting(batch))).await? {
+            match self.mutate_or_fence(Mutation::DeleteObjects(self.delete_request(batch))).await? {
                 MasterReply::Object(ObjectReply::Deleted(codes)) if codes.len() == count => {
                     results.extend(codes)
                 }
@@ -262,13 +262,13 @@ impl Bucket {
         Ok(results)
     }
 
-    fn deleting(&self, deletions: Vec<Deletion>) -> DeleteObjects {
+    fn delete_request(&self, deletions: Vec<Deletion>) -> DeleteObjects {
         DeleteObjects { bucket: self.at.clone(), deletions, trash: self.trash }
     }
 
     /// Sends deletions in the background, by the rights of this client alone.
     fn delete_later(&self, deletions: Vec<Deletion>) {
-        let (client, mut request) = (self.client.clone(), self.deleting(deletions));
+        let (client, mut request) = (self.client.clone(), self.delete_request(deletions));
         request.bucket.s3_key = None;
         self.client.inner.uploads.clean_up(async move {
             if let Err(error) = client.mutate(Mutation::DeleteObjects(request)).await {
@@ -280,7 +280,7 @@ impl Bucket {
     /// Sends a mutation, and fences it if it gets no reply. If the caller cancels before the deadline, or the
     /// masters support no deadlines, the mutation could arrive late and undo the caller's next change. So an
     /// empty mutation follows, which marks the earlier request as abandoned, and the masters then refuse it.
-    async fn fenced(&self, change: Mutation) -> Result<MasterReply> {
+    async fn mutate_or_fence(&self, change: Mutation) -> Result<MasterReply> {
         struct Fence<'a>(Option<&'a Bucket>);
         impl Drop for Fence<'_> {
             fn drop(&mut self) {
@@ -290,7 +290,7 @@ impl Bucket {
             }
         }
         let mut fence = Fence(Some(self));
-        let answer = Box::pin(self.client.inner.masters.mutate_in_time(change)).await;
+        let answer = Box::pin(self.client.inner.masters.mutate_with_deadline(change)).await;
         if !matches!(answer, Err(Error::Unknown { .. })) {
             fence.0 = None;
         }

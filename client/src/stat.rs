@@ -2,7 +2,7 @@
 
 use crate::{Error, Result};
 use client_core::Layout;
-use client_core::names::Known;
+use client_core::names::CachedInode;
 use common::Serial;
 use common::wire::client_master::{Attr, ChunkInfo, Entry, EntryPlus, FileKind, MasterReply, OVERWRITING};
 
@@ -54,8 +54,8 @@ impl From<Attr> for CachedStat {
     }
 }
 
-impl From<Known> for CachedStat {
-    fn from(Known { attr, chunk, lacks_xattrs: _, read_ns }: Known) -> CachedStat {
+impl From<CachedInode> for CachedStat {
+    fn from(CachedInode { attr, chunk, lacks_xattrs: _, read_ns }: CachedInode) -> CachedStat {
         CachedStat { attr, chunk, reported_length: None, read_ns }
     }
 }

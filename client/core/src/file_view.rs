@@ -24,6 +24,7 @@
 
 mod overwrites;
 mod pages;
+mod released;
 mod rights;
 mod showing;
 
@@ -32,9 +33,11 @@ use overwrites::Overwrites;
 pub use overwrites::{Overtaken, Overwrite};
 use pages::Pages;
 pub use pages::Version;
+#[expect(deprecated, reason = "programs may still use them")]
+pub use released::{Showing, ShowingNeed};
+use rights::KernelPermissions;
 pub use rights::Rights;
-use rights::ToldRights;
-pub use showing::{Action, Showing, ShowingNeed};
+pub use showing::{Action, Invalidation, KernelRefresh};
 use std::ops::Range;
 
 /// A length from a cache of the mount is at most this old.
@@ -90,7 +93,7 @@ pub struct StalePages {
 
 /// How a measured length compares with the known one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Order {
+enum LengthOrder {
     /// The measured length has become the known length.
     Current,
     /// The measured length is shorter, and a local program has extended the file since the kernel's request.
@@ -101,12 +104,12 @@ enum Order {
 
 /// The attributes that the kernel may have cached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Cached {
+enum CachedAttributes {
     Nothing,
     /// The length, with the modification and change time.
     One(u64, (i64, i64)),
     /// The kernel got differing replies, and may have ignored the later reply.
-    Several,
+    Ambiguous,
 }
 
 /// The owner of one file's length and version on a mount. It lives as long as the kernel knows the file.
@@ -118,26 +121,26 @@ pub struct FileView {
     measured: Range<Time>,
     /// The length in replies to the kernel, at most `length`. While the file is open, only a `KernelRefresh`
     /// or a write raises it, so that no cached page before it has zeros in place of data.
-    visible: u64,
-    /// The kernel has at least this length, whichever answers it has ignored. At most `visible`.
-    least: u64,
+    visible_length: u64,
+    /// The kernel has at least this length, whichever answers it has ignored. At most `visible_length`.
+    kernel_length_min: u64,
     /// How often `length` has decreased.
-    cuts: u64,
+    truncations: u64,
     /// Whether a notification that stores the last byte in the page cache is in flight.
-    is_storing: bool,
-    cached: Cached,
+    is_storing_byte: bool,
+    cached: CachedAttributes,
     pages: Pages,
     overwrites: Overwrites,
-    rights: ToldRights,
+    rights: KernelPermissions,
     /// The number of open handles. `writers` counts the writable handles among them.
     handles: u32,
     writers: u32,
     /// The number of writes in progress. `writes_end` is the highest end offset of a write since this was
     /// last 0.
     writes: u32,
-    reach: u64,
+    writes_end: u64,
     /// When a write last made the file longer.
-    extended: Time,
+    extended_at: Time,
 }
 
 impl FileView {
@@ -146,19 +149,19 @@ impl FileView {
         FileView {
             length,
             measured: Time(0)..Time(0),
-            visible: length,
-            least: length,
-            cuts: 0,
-            is_storing: false,
-            cached: Cached::Nothing,
+            visible_length: length,
+            kernel_length_min: length,
+            truncations: 0,
+            is_storing_byte: false,
+            cached: CachedAttributes::Nothing,
             pages: Pages::default(),
             overwrites: Overwrites::default(),
-            rights: ToldRights::default(),
+            rights: KernelPermissions::default(),
             handles: 0,
             writers: 0,
             writes: 0,
-            reach: 0,
-            extended: Time(0),
+            writes_end: 0,
+            extended_at: Time(0),
         }
     }
 
@@ -166,8 +169,12 @@ impl FileView {
     /// `visible_length` and `has_pages`. The kernel may have ignored any reply, and its pages can be of any
     /// version.
     pub fn resumed(now: Time, length: u64, has_pages: bool) -> FileView {
-        let mut view =
-            FileView { measured: now..now, least: 0, cached: Cached::Several, ..FileView::new(length) };
+        let mut view = FileView {
+            measured: now..now,
+            kernel_length_min: 0,
+            cached: CachedAttributes::Ambiguous,
+            ..FileView::new(length)
+        };
         if has_pages {
             view.pages.fill();
         }
@@ -176,7 +183,7 @@ impl FileView {
 
     /// The length in replies to the kernel.
     pub fn visible_length(&self) -> u64 {
-        self.visible
+        self.visible_length
     }
 
     pub fn length(&self) -> u64 {
@@ -199,7 +206,8 @@ impl FileView {
     /// again.
     pub fn learn(&mut self, now: Time, began: Time, found: &Measured) -> bool {
         self.rights.on_request();
-        self.order(now, found.length, found.age) != Order::Unknown || self.measured.start >= began
+        self.update_length(now, found.length, found.age) != LengthOrder::Unknown
+            || self.measured.start >= began
     }
 
     /// Chooses the length for a reply to the kernel. Call `learn` and run a `KernelRefresh` first, unless the
@@ -207,57 +215,63 @@ impl FileView {
     pub fn answer(&mut self, now: Time, found: &Measured) -> Answer {
         let asked = if let Age::Recent(at) | Age::Fresh(at) = found.age { at } else { now };
         self.rights.on_answer(found.rights, asked);
-        let order = self.order(now, found.length, found.age);
-        let is_told = order == Order::Overtaken || order == Order::Unknown && Mutant::OlderLengthTold.on();
-        let length = if is_told { found.length } else { self.visible };
-        let may_keep = order == Order::Current && found.age != Age::Unknown && !self.is_behind();
+        let order = self.update_length(now, found.length, found.age);
+        let uses_measured =
+            order == LengthOrder::Overtaken || order == LengthOrder::Unknown && Mutant::OlderLengthTold.on();
+        let length = if uses_measured { found.length } else { self.visible_length };
+        let may_keep = order == LengthOrder::Current && found.age != Age::Unknown && !self.is_behind();
         if may_keep {
-            let told = Cached::One(length, found.times);
-            self.cached = if [Cached::Nothing, told].contains(&self.cached) { told } else { Cached::Several };
+            let replied = CachedAttributes::One(length, found.times);
+            self.cached = if [CachedAttributes::Nothing, replied].contains(&self.cached) {
+                replied
+            } else {
+                CachedAttributes::Ambiguous
+            };
         }
         Answer { length, may_keep }
     }
 
     /// Whether the kernel must be notified before it gets the latest length, or is being notified.
     pub fn is_behind(&self) -> bool {
-        self.visible < self.length || self.is_storing
+        self.visible_length < self.length || self.is_storing_byte
     }
 
     /// Whether a `KernelRefresh` must precede the reply with these attributes.
-    pub fn needs_showing(&self, found: &Measured) -> ShowingNeed {
+    pub fn needs_refresh(&self, found: &Measured) -> Invalidation {
         match (self.is_behind(), self.rights.are_known(found.rights)) {
-            (false, _) => ShowingNeed::No,
-            (true, true) => ShowingNeed::Yes,
-            (true, false) => ShowingNeed::IfLengthIsWanted,
+            (false, _) => Invalidation::NotNeeded,
+            (true, true) => Invalidation::Needed,
+            (true, false) => Invalidation::IfLengthIsWanted,
         }
     }
 
-    fn order(&mut self, now: Time, length: u64, age: Age) -> Order {
+    fn update_length(&mut self, now: Time, length: u64, age: Age) -> LengthOrder {
         let (asked, known) = match age {
-            Age::Unknown => (Time(0), self.measured.end.max(self.extended)),
-            Age::Recent(at) => (at - RECENT, self.measured.end.max(self.extended)),
+            Age::Unknown => (Time(0), self.measured.end.max(self.extended_at)),
+            Age::Recent(at) => (at - RECENT, self.measured.end.max(self.extended_at)),
             Age::Fresh(at) => (at, self.measured.end),
         };
         if length != self.length && asked < known {
-            return Order::Unknown;
+            return LengthOrder::Unknown;
         }
-        if length < self.length && asked > Time(0) && asked <= self.extended {
+        if length < self.length && asked > Time(0) && asked <= self.extended_at {
             // The kernel ignores this length, or raises it again when the write returns.
-            self.least = self.least.min(length);
-            return Order::Overtaken;
+            self.kernel_length_min = self.kernel_length_min.min(length);
+            return LengthOrder::Overtaken;
         }
         if asked > self.measured.start {
             self.measured = asked..now;
         }
         self.set_length(length);
-        Order::Current
+        LengthOrder::Current
     }
 
     fn set_length(&mut self, length: u64) {
-        self.cuts += u64::from(length < self.length);
-        (self.length, self.visible, self.least) = (length, self.visible.min(length), self.least.min(length));
-        if self.visible < length && (!self.is_open() || Mutant::LengthBeforeDrop.on()) {
-            self.visible = length;
+        self.truncations += u64::from(length < self.length);
+        (self.length, self.visible_length, self.kernel_length_min) =
+            (length, self.visible_length.min(length), self.kernel_length_min.min(length));
+        if self.visible_length < length && (!self.is_open() || Mutant::LengthBeforeDrop.on()) {
+            self.visible_length = length;
             self.pages.set_version(None);
         }
     }
@@ -265,13 +279,13 @@ impl FileView {
     /// Records a truncation by a local program that started at `began`. The kernel never ignores the reply to
     /// a truncation.
     pub fn truncated(&mut self, now: Time, began: Time, length: u64) {
-        if length == 0 && self.least > 0 {
-            self.pages.dropped(self.pages.mark());
+        if length == 0 && self.kernel_length_min > 0 {
+            self.pages.invalidated(self.pages.mark());
         }
         self.overwrites.forget_reads();
-        self.cuts += 1;
-        (self.length, self.visible, self.least) = (length, length, length);
-        (self.measured, self.cached) = (began..now, Cached::Nothing);
+        self.truncations += 1;
+        (self.length, self.visible_length, self.kernel_length_min) = (length, length, length);
+        (self.measured, self.cached) = (began..now, CachedAttributes::Nothing);
     }
 
     // --- handles -----------------------------------------------------------------------------------
@@ -313,13 +327,13 @@ impl FileView {
     /// Records a short read: when queried again at `asked`, the servers had only `length` bytes. The kernel
     /// treats the end of a short read as the end of the file.
     pub fn ended_early(&mut self, now: Time, asked: Time, length: u64) {
-        self.order(now, length, Age::Fresh(asked));
-        self.least = self.least.min(length);
+        self.update_length(now, length, Age::Fresh(asked));
+        self.kernel_length_min = self.kernel_length_min.min(length);
     }
 
     /// Records the start of a write that ends at offset `end`.
     pub fn begin_write(&mut self, end: u64, path: WritePath) {
-        (self.writes, self.reach) = (self.writes + 1, self.reach.max(end));
+        (self.writes, self.writes_end) = (self.writes + 1, self.writes_end.max(end));
         if path == WritePath::Buffered {
             self.pages.fill();
         }
@@ -328,27 +342,28 @@ impl FileView {
     /// Records that a write up to offset `end` has become visible to reads. Returns the pages to invalidate.
     pub fn written(&mut self, now: Time, end: u64, path: WritePath) -> Option<StalePages> {
         if end > self.length {
-            (self.length, self.extended) = (end, now);
+            (self.length, self.extended_at) = (end, now);
         }
-        let is_padded = path == WritePath::Direct && self.pages.may_have_last();
-        let stale = StalePages { range: self.visible..end, mark: self.pages.mark() };
-        (is_padded && end > self.visible && !Mutant::WriteBeforeDrop.on()).then_some(stale)
+        let is_padded = path == WritePath::Direct && self.pages.may_have_last_page();
+        let stale = StalePages { range: self.visible_length..end, mark: self.pages.mark() };
+        (is_padded && end > self.visible_length && !Mutant::WriteBeforeDrop.on()).then_some(stale)
     }
 
     /// Records that the kernel has invalidated the pages at the old end of the file.
     pub fn dropped(&mut self, stale: &StalePages) {
-        self.pages.dropped_last(stale.mark);
+        self.pages.last_page_invalidated(stale.mark);
     }
 
     /// Records the reply to a write that has reached offset `end`, or has failed (`None`).
     pub fn end_write(&mut self, end: Option<u64>) {
         self.writes -= 1;
         if self.writes == 0 {
-            self.reach = 0;
+            self.writes_end = 0;
         }
         if let Some(end) = end.map(|end| end.min(self.length)) {
-            (self.visible, self.least) = (self.visible.max(end), self.least.max(end));
-            self.cached = Cached::Nothing;
+            (self.visible_length, self.kernel_length_min) =
+                (self.visible_length.max(end), self.kernel_length_min.max(end));
+            self.cached = CachedAttributes::Nothing;
         }
     }
 }

@@ -4,13 +4,13 @@
 /// Number of recent reads whose times are remembered.
 const SAMPLES: usize = 128;
 /// The percentile is computed again after this many reads.
-const EVERY: usize = 16;
+const RECOMPUTE_EVERY: usize = 16;
 /// Bounds of the delay in microseconds. Below, hedging would cost more than it gains. Above, a program would
 /// notice a server that hangs.
 const DELAY_US_MIN: u64 = 5_000;
 const DELAY_US_MAX: u64 = 100_000;
 /// Delay before anything was measured, in microseconds.
-const FIRST_US: u64 = 50_000;
+const INITIAL_DELAY_US: u64 = 50_000;
 
 /// The times of recent reads, and the delay that follows from them.
 #[derive(Clone, Debug)]
@@ -22,20 +22,20 @@ pub struct Hedge {
 
 impl Default for Hedge {
     fn default() -> Self {
-        Hedge { samples: Vec::with_capacity(SAMPLES), next: 0, after_us: FIRST_US }
+        Hedge { samples: Vec::with_capacity(SAMPLES), next: 0, after_us: INITIAL_DELAY_US }
     }
 }
 
 impl Hedge {
     /// Records that a read took this many microseconds.
-    pub fn answered(&mut self, us: u64) {
+    pub fn record_latency(&mut self, us: u64) {
         if self.samples.len() < SAMPLES {
             self.samples.push(us);
         } else {
             self.samples[self.next] = us;
         }
         self.next = (self.next + 1) % SAMPLES;
-        if self.next.is_multiple_of(EVERY) {
+        if self.next.is_multiple_of(RECOMPUTE_EVERY) {
             let mut sorted = self.samples.clone();
             let at = (sorted.len() * 95 / 100).min(sorted.len() - 1);
             let (_, p95, _) = sorted.select_nth_unstable(at);
@@ -56,18 +56,18 @@ mod tests {
     #[test]
     fn it_follows_what_reads_take_within_bounds() {
         let mut hedge = Hedge::default();
-        assert_eq!(hedge.after_us(), FIRST_US);
+        assert_eq!(hedge.after_us(), INITIAL_DELAY_US);
         for _ in 0..SAMPLES {
-            hedge.answered(10);
+            hedge.record_latency(10);
         }
         assert_eq!(hedge.after_us(), DELAY_US_MIN);
         // Fewer than one read in twenty is slow. These are the ones that hedging replaces.
         for n in 0..SAMPLES {
-            hedge.answered(if n % 25 == 0 { 900_000 } else { 10_000 });
+            hedge.record_latency(if n % 25 == 0 { 900_000 } else { 10_000 });
         }
         assert_eq!(hedge.after_us(), 20_000);
         for _ in 0..SAMPLES {
-            hedge.answered(900_000);
+            hedge.record_latency(900_000);
         }
         assert_eq!(hedge.after_us(), DELAY_US_MAX);
     }

@@ -5,15 +5,15 @@
 /// The number of requests that one stream may have in flight.
 #[derive(Clone, Debug)]
 pub struct InFlightLimit {
-    now: usize,
+    limit: usize,
     /// The minimum limit, which keeps one link busy.
-    few: usize,
+    min: usize,
     /// The maximum limit while requests are slow, but do not queue behind each other.
-    more: usize,
+    max_if_slow: usize,
     /// A request faster than this is bound by disks, which serve many requests in parallel, and not by a
     /// shared link. The limit may then grow to `max_if_fast`.
-    near_ms: u64,
-    most: usize,
+    fast_below_ms: u64,
+    max_if_fast: usize,
     /// Latency of the fastest request so far, taken as the latency without queueing.
     quickest_ms: u64,
 }
@@ -21,34 +21,48 @@ pub struct InFlightLimit {
 impl InFlightLimit {
     /// For writes of at most 1 MiB (`WRITE_BYTES_MAX`).
     pub fn of_writes() -> InFlightLimit {
-        InFlightLimit { now: 2, few: 2, more: 6, near_ms: 50, most: 12, quickest_ms: u64::MAX }
+        InFlightLimit {
+            limit: 2,
+            min: 2,
+            max_if_slow: 6,
+            fast_below_ms: 50,
+            max_if_fast: 12,
+            quickest_ms: u64::MAX,
+        }
     }
 
     /// For reads of at most 256 KiB (`PIECE_BYTES_MAX`).
     pub fn of_reads() -> InFlightLimit {
-        InFlightLimit { now: 4, few: 4, more: 4, near_ms: 12, most: 8, quickest_ms: u64::MAX }
+        InFlightLimit {
+            limit: 4,
+            min: 4,
+            max_if_slow: 4,
+            fast_below_ms: 12,
+            max_if_fast: 8,
+            quickest_ms: u64::MAX,
+        }
     }
 
     /// Whether the stream has enough requests in flight.
-    pub fn is_full(&self, under_way: usize) -> bool {
-        under_way >= self.now
+    pub fn is_full(&self, in_flight: usize) -> bool {
+        in_flight >= self.limit
     }
 
     /// Records that a request took this many milliseconds.
-    pub fn done(&mut self, ms: u64) {
+    pub fn record_latency(&mut self, ms: u64) {
         self.quickest_ms = self.quickest_ms.min(ms);
-        if ms < self.near_ms {
-            self.now = (self.now + 1).min(self.most);
+        if ms < self.fast_below_ms {
+            self.limit = (self.limit + 1).min(self.max_if_fast);
             return;
         }
         // Estimate how many of the requests in flight were merely queued.
-        let waited = self.now as f64 * (1.0 - self.quickest_ms as f64 / ms as f64);
-        self.now = match waited {
-            ..0.5 => self.now + 1,
-            1.5.. => self.now - 1,
-            _ => self.now,
+        let waited = self.limit as f64 * (1.0 - self.quickest_ms as f64 / ms as f64);
+        self.limit = match waited {
+            ..0.5 => self.limit + 1,
+            1.5.. => self.limit - 1,
+            _ => self.limit,
         };
-        self.now = self.now.clamp(self.few, self.more);
+        self.limit = self.limit.clamp(self.min, self.max_if_slow);
     }
 }
 
@@ -62,21 +76,21 @@ mod tests {
         assert!(!window.is_full(1) && window.is_full(2));
         // On a single link, each request takes as long as all requests in flight together.
         for _ in 0..50 {
-            window.done(100 * window.now as u64);
-            assert!(window.now <= 3);
+            window.record_latency(100 * window.limit as u64);
+            assert!(window.limit <= 3);
         }
-        (0..10).for_each(|_| window.done(5000));
+        (0..10).for_each(|_| window.record_latency(5000));
         assert!(window.is_full(2) && !window.is_full(1), "other streams use the link, too");
     }
 
     #[test]
     fn more_are_under_way_where_none_waits_for_another() {
         let mut window = InFlightLimit::of_writes();
-        (0..20).for_each(|_| window.done(100));
+        (0..20).for_each(|_| window.record_latency(100));
         assert!(window.is_full(6) && !window.is_full(5));
-        (0..20).for_each(|_| window.done(10));
+        (0..20).for_each(|_| window.record_latency(10));
         assert!(window.is_full(12) && !window.is_full(11));
-        window.done(100);
+        window.record_latency(100);
         assert!(window.is_full(6));
     }
 
@@ -84,9 +98,9 @@ mod tests {
     fn a_few_reads_are_enough_for_a_busy_link() {
         let mut window = InFlightLimit::of_reads();
         assert!(!window.is_full(3) && window.is_full(4), "a read of the kernel is sent in one round");
-        (0..20).for_each(|_| window.done(80));
+        (0..20).for_each(|_| window.record_latency(80));
         assert!(window.is_full(4) && !window.is_full(3));
-        (0..20).for_each(|_| window.done(1));
+        (0..20).for_each(|_| window.record_latency(1));
         assert!(window.is_full(8) && !window.is_full(7));
     }
 }

@@ -20,5 +20,5 @@ pub use in_flight_limit::InFlightLimit;
 pub use layout::{ChunkRange, Layout};
 pub use read_ahead::ReadAhead;
 pub use request_counter::{RequestCounter, Ticket};
-pub use retry::{Attempts, RetryAction, next_after};
+pub use retry::{Attempts, RetryAction, retry_action};
 pub use timeout::Timeout;

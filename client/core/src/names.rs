@@ -16,33 +16,33 @@ use common::wire::cache::{
 };
 use common::wire::client_master::{FileKind, SNAPSHOT_DIR};
 use common::{ChunkHandle, ClientId, FileId, Mutant, Span, Time};
-pub use concerned::concerned;
+pub use concerned::affected_entries;
 use std::collections::{BTreeMap, BTreeSet};
 use tables::Tables;
-pub use tables::{Known, Leads};
-use told::Told;
+pub use tables::{CachedInode, NameLookup};
+use told::KernelCacheEntries;
 
 /// Length of a lease.
 const LEASE: Span = Span::from_ms(CACHE_MS);
 /// How long the cached link count of a file may be stale.
-const LINKS: Span = Span::from_ms(1000);
+const LINK_COUNT_TTL: Span = Span::from_ms(1000);
 /// The lease is extended for this long after a program has used a name or an attribute.
-const IN_USE: Span = Span::from_ms(1000);
+const IDLE_AFTER: Span = Span::from_ms(1000);
 /// Maximum number of directories that a new lease takes over from an earlier one.
-const KEPT_MAX: usize = 4096;
+const CARRIED_OVER_MAX: usize = 4096;
 /// Maximum number of cached directories, until the masters report their own limit.
 const DIRECTORIES_MAX: usize = 8192;
 /// Maximum size of `Names::unregistered`. On overflow, none of the replies in flight is cached.
-const LEFT_MAX: usize = 4096;
+const UNREGISTERED_MAX: usize = 4096;
 /// A directory with up to this many entries is listed at its first lookup.
 const SMALL_DIRECTORY: u64 = 128;
 /// A larger directory is listed after at least this many cache misses.
-const LOOKUPS_MIN: u64 = 8;
+const MISSES_BEFORE_LISTING: u64 = 8;
 /// A large directory is listed after one cache miss per this many entries. Listing 500 names costs about as
 /// much as ten lookups.
-const NAMES_A_LOOKUP: u64 = 32;
+const ENTRIES_PER_MISS: u64 = 32;
 /// Directories with more entries than this are never prefetched by a listing.
-const LISTED_MAX: u64 = 10_000;
+const PREFETCH_ENTRIES_MAX: u64 = 10_000;
 
 /// A directory and a name in it.
 pub type NameIn = (FileId, Vec<u8>);
@@ -52,7 +52,7 @@ pub type NameRef<'a> = (FileId, &'a [u8]);
 /// The masters' reply to a lookup, read at the log time `read_ns`.
 pub struct LookupReply {
     /// `None` if the name does not exist.
-    pub inode: Option<Known>,
+    pub inode: Option<CachedInode>,
     pub read_ns: u64,
     pub may: MayCache,
 }
@@ -60,7 +60,7 @@ pub struct LookupReply {
 /// The entries of a directory that follow the name `after`, read at the log time `read_ns`.
 pub struct ListingPage<'a> {
     pub after: &'a [u8],
-    pub entries: &'a [(Vec<u8>, Known)],
+    pub entries: &'a [(Vec<u8>, CachedInode)],
     pub has_more: bool,
     pub read_ns: u64,
     pub may: MayCache,
@@ -83,12 +83,12 @@ pub struct KernelTimes {
 /// The state of the cache when a request was sent to the masters, which decides whether the reply may be
 /// cached.
 #[derive(Clone, Copy, Debug)]
-pub struct Asked {
+pub struct PendingLookup {
     /// The lease to send with the request.
     pub lease: Option<CacheLease>,
     at: Time,
     /// The value of `Names::unregistrations` when the request was sent.
-    left: u64,
+    unregistrations: u64,
 }
 
 /// A change by a local program that is in flight to the masters.
@@ -97,12 +97,12 @@ pub struct OwnChange {
     /// Identifies the change in the request.
     pub number: u64,
     /// The lease, and the time at which the request was sent.
-    pub asked: Asked,
+    pub pending: PendingLookup,
 }
 
-/// Entries to invalidate in the kernel's cache. Call `Names::dropped` afterwards.
+/// Entries to invalidate in the kernel's cache. Call `Names::on_invalidated` afterwards.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KernelDrop {
+pub struct KernelInvalidation {
     /// The sequence number of the invalidation under `lease`.
     pub number: u64,
     lease: Option<CacheLease>,
@@ -120,11 +120,11 @@ pub struct KernelDrop {
     /// When all of these entries time out in the kernel anyway.
     pub until: Time,
     /// The number of the last reply that the kernel got before this invalidation.
-    last: u64,
+    last_reply: u64,
 }
 
 #[derive(Debug)]
-struct Own {
+struct AffectedEntries {
     names: Vec<NameIn>,
     inodes: Vec<FileId>,
 }
@@ -138,10 +138,10 @@ pub struct Names {
     /// The end of the lease. Afterwards neither this cache nor the kernel's serves any entry.
     until: Time,
     /// Whether the lease is abandoned: no longer used or renewed, but still polled for invalidations.
-    is_given_up: bool,
+    is_lease_abandoned: bool,
     /// The masters grant no lease before this time.
     refused_until: Time,
-    used: Time,
+    last_used: Time,
     /// Whether the lease runs out although programs use the cache.
     is_paused: bool,
     /// The log time up to which this cache has seen all changes by other clients.
@@ -149,22 +149,22 @@ pub struct Names {
     directories_max: usize,
     tables: Tables,
     /// Directories from an earlier lease that are not registered yet.
-    kept: Vec<FileId>,
+    carried_over: Vec<FileId>,
     /// Evicted directories, each with the first poll that reports the eviction. Until the masters have that
     /// poll, the directory must not be cached again: the poll could cancel the new registration.
     returned: BTreeMap<FileId, u64>,
     /// Directories that the masters no longer track for this mount, each with the value of `unregistrations`
     /// at that time. Replies to earlier requests rely on the old registration, and are not cached.
-    left: BTreeMap<FileId, u64>,
-    left_last: u64,
+    unregistered: BTreeMap<FileId, u64>,
+    unregistrations: u64,
     /// The value assumed for directories that are missing from `unregistered`.
-    left_all: u64,
+    unregistered_default: u64,
     polls: u64,
     received: u64,
     unfinished: BTreeSet<u64>,
-    own: BTreeMap<u64, Own>,
-    own_last: u64,
-    told: Told,
+    own: BTreeMap<u64, AffectedEntries>,
+    last_change: u64,
+    kernel_entries: KernelCacheEntries,
 }
 
 impl Names {
@@ -175,7 +175,7 @@ impl Names {
 
     /// Whether a program has used the cache lately.
     pub fn is_used(&self, now: Time) -> bool {
-        !self.is_paused && now.since(self.used) < IN_USE
+        !self.is_paused && now.since(self.last_used) < IDLE_AFTER
     }
 
     /// Pauses or resumes caching. While paused, the lease expires and no new lease is requested.
@@ -201,24 +201,24 @@ impl Names {
 
     /// Whether the cache may be used.
     pub fn is_valid(&self, now: Time) -> bool {
-        self.lease.is_some() && !self.is_given_up && now < self.until
+        self.lease.is_some() && !self.is_lease_abandoned && now < self.until
     }
 
     /// Looks a name up in the cache.
-    pub fn look_up(&mut self, now: Time, directory: FileId, name: &[u8]) -> Leads {
-        self.used = now;
+    pub fn look_up(&mut self, now: Time, directory: FileId, name: &[u8]) -> NameLookup {
+        self.last_used = now;
         // A listing does not prove these names absent: the snapshot directory is hidden, and an overlong name
         // is an error.
         let is_unlisted = name == SNAPSHOT_DIR || name.len() > NAME_BYTES_MAX;
         if !self.is_valid(now) || is_unlisted || self.is_changing(directory, name) {
-            return Leads::Unknown;
+            return NameLookup::Unknown;
         }
-        self.tables.leads(now, self.attempt, directory, name)
+        self.tables.look_up(now, self.attempt, directory, name)
     }
 
     /// The cached attributes of an inode, if they are valid.
-    pub fn attr(&mut self, now: Time, inode: FileId) -> Option<&Known> {
-        self.used = now;
+    pub fn attr(&mut self, now: Time, inode: FileId) -> Option<&CachedInode> {
+        self.last_used = now;
         if !self.is_valid(now) || self.own.values().any(|own| own.inodes.contains(&inode)) {
             return None;
         }
@@ -227,7 +227,7 @@ impl Names {
 
     /// Evicts a file that is unchanged, but whose cached chunk configuration names a former primary.
     pub fn forget(&mut self, inode: FileId) {
-        self.tables.changed(inode, None, 0);
+        self.tables.invalidate(inode, None, 0);
     }
 
     /// Records that a chunk was sealed at this length. The masters send no invalidation for a seal.
@@ -237,10 +237,16 @@ impl Names {
 
     /// Up to `limit` entries of a directory after this name, and whether more follow. `None` if the cache lacks one of
     /// them.
-    pub fn list(&mut self, now: Time, directory: FileId, after: &[u8], limit: usize) -> Option<Page<Known>> {
+    pub fn list(
+        &mut self,
+        now: Time,
+        directory: FileId,
+        after: &[u8],
+        limit: usize,
+    ) -> Option<Page<CachedInode>> {
         // A removed directory has no attributes here.
         self.attr(now, directory)?;
-        if self.own.values().any(|own| own.concerns(directory)) {
+        if self.own.values().any(|own| own.affects(directory)) {
             return None;
         }
         let (names, more) = self.tables.names_after(self.attempt, directory, after, limit)?;
@@ -255,21 +261,21 @@ impl Names {
 
     /// Counts a cache miss. Returns whether to list the whole directory instead of looking up further names
     /// one by one.
-    pub fn shall_list(&mut self, now: Time, directory: FileId) -> bool {
+    pub fn should_list_after_miss(&mut self, now: Time, directory: FileId) -> bool {
         if !self.is_valid(now) {
             return false;
         }
         let count = self.tables.node(now, self.attempt, directory).map(|(known, ..)| known.attr.count);
-        let Some(count) = count.filter(|count| *count <= LISTED_MAX) else { return false };
-        let asked = self.tables.asks(directory);
-        asked == 1 && count <= SMALL_DIRECTORY && !self.tables.is_listed(directory)
-            || asked.is_multiple_of((count / NAMES_A_LOOKUP).max(LOOKUPS_MIN) as usize)
+        let Some(count) = count.filter(|count| *count <= PREFETCH_ENTRIES_MAX) else { return false };
+        let misses = self.tables.count_miss(directory);
+        misses == 1 && count <= SMALL_DIRECTORY && !self.tables.is_listed(directory)
+            || misses.is_multiple_of((count / ENTRIES_PER_MISS).max(MISSES_BEFORE_LISTING) as usize)
     }
 
     /// Records a reply to the kernel, and returns how long the kernel may cache it: until shortly before the
     /// lease ends, provided that this cache still agrees with the reply. `read_ns` is the log time at which
     /// the attributes were read.
-    pub fn tell(
+    pub fn on_kernel_reply(
         &mut self,
         now: Time,
         place: Option<NameRef>,
@@ -281,29 +287,29 @@ impl Names {
             return times;
         }
         if let Some((directory, name)) = place {
-            let leads = inode.map_or(Leads::Nowhere, Leads::To);
-            if self.look_up(now, directory, name) == leads {
-                times.name = self.kernel_time(now, Time::NEVER);
+            let entry = inode.map_or(NameLookup::Absent, NameLookup::Found);
+            if self.look_up(now, directory, name) == entry {
+                times.name = self.kernel_timeout(now, Time::NEVER);
                 if times.name > Span::default() {
-                    self.told.add_name(now, (directory, name.to_vec()), self.until);
+                    self.kernel_entries.add_name(now, (directory, name.to_vec()), self.until);
                 }
             }
         }
         if let Some(inode) = inode
-            && !self.own.values().any(|own| own.concerns(inode))
+            && !self.own.values().any(|own| own.affects(inode))
             && let Some((known, home, until)) = self.tables.node(now, self.attempt, inode)
             && known.read_ns == read_ns
         {
-            times.attr = self.kernel_time(now, until);
+            times.attr = self.kernel_timeout(now, until);
             if times.attr > Span::default() {
-                self.told.add_attr(now, inode, home, self.until);
+                self.kernel_entries.add_attr(now, inode, home, self.until);
             }
         }
         times
     }
 
     /// The kernel's cache timeout for an entry that is valid up to `until`, capped by the lease.
-    fn kernel_time(&self, now: Time, until: Time) -> Span {
+    fn kernel_timeout(&self, now: Time, until: Time) -> Span {
         if Mutant::KernelOutlives.on() {
             return Span::from_ms(1000);
         }
@@ -312,7 +318,7 @@ impl Names {
 
     /// Records that the kernel caches a name in a delegated directory up to `until`, or, without `name`, the
     /// attributes of `inode`.
-    pub fn tell_own(
+    pub fn on_delegated_kernel_reply(
         &mut self,
         now: Time,
         directory: FileId,
@@ -321,56 +327,56 @@ impl Names {
         until: Time,
     ) {
         match name {
-            Some(name) => self.told.add_name(now, (directory, name.to_vec()), until),
-            None => self.told.add_attr(now, inode, directory, until),
+            Some(name) => self.kernel_entries.add_name(now, (directory, name.to_vec()), until),
+            None => self.kernel_entries.add_attr(now, inode, directory, until),
         }
     }
 
     /// The kernel's entries to invalidate before other clients may change a directory.
-    pub fn told_in(&self, now: Time, directory: FileId) -> KernelDrop {
-        let mut drop = self.told.drop(now, 0, vec![], vec![]);
-        self.told.add_directory(&mut drop, directory);
+    pub fn directory_invalidation(&self, now: Time, directory: FileId) -> KernelInvalidation {
+        let mut drop = self.kernel_entries.invalidation(now, 0, vec![], vec![]);
+        self.kernel_entries.add_directory(&mut drop, directory);
         drop
     }
 
     /// Captures the state of the cache just before a request is sent to the masters.
-    pub fn ask(&mut self, now: Time) -> Asked {
-        self.used = now;
+    pub fn begin_lookup(&mut self, now: Time) -> PendingLookup {
+        self.last_used = now;
         let lease = self.lease.filter(|_| self.is_valid(now));
-        Asked { lease, at: now, left: self.left_last }
+        PendingLookup { lease, at: now, unregistrations: self.unregistrations }
     }
 
     /// Whether an answer may be cached at all.
-    fn may_add(&self, now: Time, asked: &Asked, directory: FileId) -> bool {
-        let left = self.left.get(&directory).copied().unwrap_or(self.left_all);
+    fn may_cache_reply(&self, now: Time, pending: &PendingLookup, directory: FileId) -> bool {
+        let unregistrations = self.unregistered.get(&directory).copied().unwrap_or(self.unregistered_default);
         self.is_valid(now)
-            && asked.lease == self.lease
-            && asked.left >= left
+            && pending.lease == self.lease
+            && pending.unregistrations >= unregistrations
             && !self.returned.contains_key(&directory)
     }
 
     /// Caches the masters' reply to the lookup of a name or, without `name`, of the inode `directory` itself.
-    pub fn on_answer(
+    pub fn on_lookup_reply(
         &mut self,
         now: Time,
-        asked: &Asked,
+        pending: &PendingLookup,
         directory: FileId,
         name: Option<&[u8]>,
         reply: LookupReply,
     ) {
         let LookupReply { inode: known, read_ns, may } = reply;
-        if let Some(name) = name.filter(|_| may.name && self.may_add(now, asked, directory)) {
+        if let Some(name) = name.filter(|_| may.name && self.may_cache_reply(now, pending, directory)) {
             let inode = known.as_ref().map(|known| known.attr.file);
             self.tables.add_name(now, self.attempt, directory, name, inode, read_ns);
         }
         // The masters send no invalidations for the timestamps of a frequently changed (hot) directory.
         if let Some((known, home)) = known.zip(may.attr).filter(|_| !may.is_hot)
-            && self.may_add(now, asked, home)
+            && self.may_cache_reply(now, pending, home)
         {
             // The link count can go stale: no invalidation is sent when a name in a removed directory is
             // finally deleted.
             let is_linked = known.attr.kind != FileKind::Directory && known.attr.links > 1;
-            let until = if is_linked { asked.at + LINKS } else { Time::NEVER };
+            let until = if is_linked { pending.at + LINK_COUNT_TTL } else { Time::NEVER };
             if known.attr.kind == FileKind::Directory && known.attr.count == 0 {
                 // An entry count of zero is equivalent to an empty listing.
                 let may = MayCache { name: true, ..may };
@@ -379,43 +385,43 @@ impl Names {
             }
             self.tables.add_node(now, self.attempt, home, known, until);
         }
-        self.trim(now);
+        self.evict_excess(now);
     }
 
     /// Caches one page of a directory listing from the masters.
-    pub fn on_page(&mut self, now: Time, asked: &Asked, directory: FileId, page: ListingPage) {
-        if self.may_add(now, asked, directory) {
-            self.tables.add_page(now, self.attempt, directory, page, asked.at + LINKS);
-            self.trim(now);
+    pub fn on_page(&mut self, now: Time, pending: &PendingLookup, directory: FileId, page: ListingPage) {
+        if self.may_cache_reply(now, pending, directory) {
+            self.tables.add_page(now, self.attempt, directory, page, pending.at + LINK_COUNT_TTL);
+            self.evict_excess(now);
         }
     }
 
     /// Evicts a directory that the masters no longer track for this mount.
-    fn leave(&mut self, directory: FileId) {
+    fn unregister(&mut self, directory: FileId) {
         self.tables.directories.remove(&directory);
-        self.outdate_answers(directory);
+        self.ignore_replies_in_flight(directory);
     }
 
     /// Prevents the replies in flight about a directory from being cached.
-    fn outdate_answers(&mut self, directory: FileId) {
-        self.left_last += 1;
-        if self.left.len() >= LEFT_MAX {
-            self.left.clear();
-            self.left_all = self.left_last;
+    fn ignore_replies_in_flight(&mut self, directory: FileId) {
+        self.unregistrations += 1;
+        if self.unregistered.len() >= UNREGISTERED_MAX {
+            self.unregistered.clear();
+            self.unregistered_default = self.unregistrations;
         }
-        self.left.insert(directory, self.left_last);
+        self.unregistered.insert(directory, self.unregistrations);
     }
 
     /// Evicts the least recently used directories if there are too many. The next poll reports them to the
     /// masters.
-    fn trim(&mut self, now: Time) {
+    fn evict_excess(&mut self, now: Time) {
         let (count, limit) = (self.tables.directories.len(), self.directories_max);
         if count <= limit {
             return;
         }
         // The kernel may still cache entries that it got less than one lease period ago.
-        let unused = self.tables.directories.iter().filter(|(_, known)| now.since(known.used) > LEASE);
-        let mut unused: Vec<(Time, FileId)> = unused.map(|(at, known)| (known.used, *at)).collect();
+        let unused = self.tables.directories.iter().filter(|(_, known)| now.since(known.last_used) > LEASE);
+        let mut unused: Vec<(Time, FileId)> = unused.map(|(at, known)| (known.last_used, *at)).collect();
         unused.sort();
         unused.truncate(count - limit * 7 / 8);
         for (_, directory) in unused {
@@ -433,34 +439,39 @@ impl Names {
     /// Registers a local change of names or attributes. Until `end_change`, lookups of these bypass the
     /// cache.
     pub fn begin_change(&mut self, now: Time, names: Vec<NameIn>, inodes: Vec<FileId>) -> OwnChange {
-        self.own_last += 1;
-        self.own.insert(self.own_last, Own { names, inodes });
-        OwnChange { number: self.own_last, asked: self.ask(now) }
+        self.last_change += 1;
+        self.own.insert(self.last_change, AffectedEntries { names, inodes });
+        OwnChange { number: self.last_change, pending: self.begin_lookup(now) }
     }
 
     /// Completes a local change, whose `outcome` is `None` if it is unknown. Returns the entries to
     /// invalidate in the kernel, which applies only part of the change to its cache itself.
-    pub fn end_change(&mut self, now: Time, change: OwnChange, outcome: Option<ChangeOutcome>) -> KernelDrop {
+    pub fn end_change(
+        &mut self,
+        now: Time,
+        change: OwnChange,
+        outcome: Option<ChangeOutcome>,
+    ) -> KernelInvalidation {
         let own = self.own.remove(&change.number).expect("it has begun");
         let Some(ChangeOutcome { seen: ChangeSeen { changed, after }, read_ns }) = outcome else {
             // The change could still be applied much later, and this lease would get no invalidation for it.
             self.tables.forget_names();
-            self.is_given_up = true;
-            return self.told.drop(now, 0, own.names, own.inodes);
+            self.is_lease_abandoned = true;
+            return self.kernel_entries.invalidation(now, 0, own.names, own.inodes);
         };
         if changed.is_none() {
             self.tables.forget_names();
             for (at, name) in &own.names {
-                self.tables.changed(*at, Some(name), read_ns);
-                self.tables.changed(*at, None, read_ns);
+                self.tables.invalidate(*at, Some(name), read_ns);
+                self.tables.invalidate(*at, None, read_ns);
             }
         }
         // The masters report only inodes that still have a name, and this mount may not know that an inode
         // was unlinked.
-        own.inodes.iter().for_each(|inode| self.tables.changed(*inode, None, read_ns));
+        own.inodes.iter().for_each(|inode| self.tables.invalidate(*inode, None, read_ns));
         let mut inodes = vec![];
         for (at, name) in changed.into_iter().flatten() {
-            self.tables.changed(at, name.as_deref(), read_ns);
+            self.tables.invalidate(at, name.as_deref(), read_ns);
             // The kernel itself invalidates the attributes of directories in which a program changes names,
             // and of inodes that the program changes or removes, but not of an inode that gets another name.
             if name.is_none()
@@ -471,29 +482,33 @@ impl Names {
             }
         }
         for SeenAfter { place: (directory, name), found, may } in after {
-            let known = found.map(|(attr, chunk)| Known { attr, chunk, lacks_xattrs: false, read_ns });
+            let known = found.map(|(attr, chunk)| CachedInode { attr, chunk, lacks_xattrs: false, read_ns });
             let reply = LookupReply { inode: known, read_ns, may };
-            self.on_answer(now, &change.asked, directory, name.as_deref(), reply);
+            self.on_lookup_reply(now, &change.pending, directory, name.as_deref(), reply);
         }
         // Attributes that are cached under the new name can stay: the masters will invalidate them when they
         // change.
         inodes.retain(|inode| own.names.is_empty() || self.tables.node(now, self.attempt, *inode).is_none());
-        self.told.drop(now, 0, vec![], inodes)
+        self.kernel_entries.invalidation(now, 0, vec![], inodes)
     }
 
     /// Records a rename in the kernel, which carries the entry's timeout over to the new name. Returns
     /// whether the new name must be invalidated, because the masters would not report changes to it.
-    pub fn moved(&mut self, now: Time, from: &NameIn, to: &NameIn) -> bool {
-        let Some(until) = self.told.until(now, from) else { return false };
+    pub fn on_renamed(&mut self, now: Time, from: &NameIn, to: &NameIn) -> bool {
+        let Some(until) = self.kernel_entries.until(now, from) else { return false };
         // If two names were exchanged, this is called for each.
-        self.told.add_name(now, to.clone(), until.max(self.told.until(now, to).unwrap_or(until)));
-        self.tables.leads(now, self.attempt, to.0, &to.1) == Leads::Unknown
+        self.kernel_entries.add_name(
+            now,
+            to.clone(),
+            until.max(self.kernel_entries.until(now, to).unwrap_or(until)),
+        );
+        self.tables.look_up(now, self.attempt, to.0, &to.1) == NameLookup::Unknown
     }
 
     /// Records that a local program has removed a name. The kernel evicts the entry itself when it gets the
     /// reply.
-    pub fn removed(&mut self, name: &NameIn) {
-        self.told.forget_name(name);
+    pub fn on_removed(&mut self, name: &NameIn) {
+        self.kernel_entries.forget_name(name);
     }
 
     // --- the lease -------------------------------------------------------------------------------
@@ -502,43 +517,43 @@ impl Names {
     pub fn next_request(&mut self, now: Time) -> Option<CacheRequest> {
         let is_used = self.is_used(now);
         if let Some(lease) = self.lease
-            && (now < self.until || is_used && !self.is_given_up && now.since(self.until) < LEASE)
+            && (now < self.until || is_used && !self.is_lease_abandoned && now.since(self.until) < LEASE)
         {
             if !is_used && Mutant::DeafWhenIdle.on() {
                 return None;
             }
-            return Some(match self.kept.is_empty() {
-                true => CacheRequest::Poll(self.poll(lease, is_used && !self.is_given_up)),
-                false => CacheRequest::Begin(self.begin()),
+            return Some(match self.carried_over.is_empty() {
+                true => CacheRequest::Poll(self.poll_request(lease, is_used && !self.is_lease_abandoned)),
+                false => CacheRequest::Begin(self.begin_request()),
             });
         }
         if !is_used || now < self.refused_until || now < self.until {
             return None;
         }
-        (self.lease, self.is_given_up) = (None, false);
+        (self.lease, self.is_lease_abandoned) = (None, false);
         self.attempt += 1;
-        self.keep_used();
-        Some(CacheRequest::Begin(self.begin()))
+        self.choose_carried_over();
+        Some(CacheRequest::Begin(self.begin_request()))
     }
 
     /// Chooses the directories that the next lease takes over.
-    fn keep_used(&mut self) {
+    fn choose_carried_over(&mut self) {
         let all = self.tables.directories.iter();
-        let mut all: Vec<(Time, FileId)> = all.map(|(at, known)| (known.used, *at)).collect();
+        let mut all: Vec<(Time, FileId)> = all.map(|(at, known)| (known.last_used, *at)).collect();
         all.sort_by_key(|known| std::cmp::Reverse(*known));
-        for (_, directory) in all.split_off(all.len().min(KEPT_MAX)) {
+        for (_, directory) in all.split_off(all.len().min(CARRIED_OVER_MAX)) {
             self.tables.directories.remove(&directory);
         }
-        self.kept = all.into_iter().map(|(_, directory)| directory).collect();
+        self.carried_over = all.into_iter().map(|(_, directory)| directory).collect();
     }
 
-    fn begin(&self) -> CacheBegin {
-        let directories = self.kept.iter().take(CACHE_DIRECTORIES_MAX).copied().collect();
+    fn begin_request(&self) -> CacheBegin {
+        let directories = self.carried_over.iter().take(CACHE_DIRECTORIES_MAX).copied().collect();
         let (mount, attempt, lease) = (self.mount, self.attempt, self.lease);
         CacheBegin { mount, attempt, lease, directories, known_ns: self.known_ns }
     }
 
-    fn poll(&mut self, lease: CacheLease, renews: bool) -> CachePoll {
+    fn poll_request(&mut self, lease: CacheLease, renews: bool) -> CachePoll {
         self.polls += 1;
         CachePoll {
             lease,
@@ -558,7 +573,7 @@ impl Names {
         sent: Time,
         request: &CacheRequest,
         reply: &CacheReply,
-    ) -> Vec<KernelDrop> {
+    ) -> Vec<KernelInvalidation> {
         let is_late = match request {
             CacheRequest::Begin(begin) => begin.attempt != self.attempt || begin.lease != self.lease,
             CacheRequest::Poll(poll) => Some(poll.lease) != self.lease,
@@ -578,16 +593,16 @@ impl Names {
                     self.unfinished.clear();
                     self.returned.clear();
                 }
-                self.hold(now, sent, *left_ns);
+                self.extend_lease(now, sent, *left_ns);
                 self.known_ns = *known_ns;
                 self.on_begun(&begin.directories, forget.as_deref());
             }
             (CacheRequest::Poll(poll), CacheReply::Renewed { left_ns, known_ns, directories, drops }) => {
-                self.hold(now, sent, *left_ns);
+                self.extend_lease(now, sent, *left_ns);
                 self.known_ns = self.known_ns.max(*known_ns);
                 self.directories_max = *directories as usize;
-                self.on_returned(poll.number);
-                return drops.iter().filter_map(|drop| self.on_drop(now, drop)).collect();
+                self.on_evictions_acknowledged(poll.number);
+                return drops.iter().filter_map(|drop| self.on_invalidation(now, drop)).collect();
             }
             _ => {}
         }
@@ -595,29 +610,29 @@ impl Names {
     }
 
     /// Completes the evictions that the masters have acknowledged by answering this poll.
-    fn on_returned(&mut self, poll: u64) {
+    fn on_evictions_acknowledged(&mut self, poll: u64) {
         let known = self.returned.iter().filter(|(_, first)| **first <= poll);
         let known: Vec<FileId> = known.map(|(directory, _)| *directory).collect();
         for directory in known {
             self.returned.remove(&directory);
-            self.leave(directory);
+            self.unregister(directory);
         }
     }
 
     /// Extends the lease, which had `left_ns` to run when the masters got the request. To be safe, counts
     /// from `sent`, and allows for clock drift.
-    fn hold(&mut self, now: Time, sent: Time, left_ns: u64) {
+    fn extend_lease(&mut self, now: Time, sent: Time, left_ns: u64) {
         let from = if Mutant::CacheByReceipt.on() { now } else { sent };
         self.until = self.until.max(from + Span(left_ns / 100 * (100 - DRIFT_PERCENT)));
     }
 
     fn on_begun(&mut self, registered: &[FileId], forget: Option<&[FileId]>) {
         let Some(forget) = forget else {
-            self.kept.clear();
+            self.carried_over.clear();
             // The whole cache is discarded, so no reply in flight may be cached either.
-            self.left.clear();
-            self.left_last += 1;
-            self.left_all = self.left_last;
+            self.unregistered.clear();
+            self.unregistrations += 1;
+            self.unregistered_default = self.unregistrations;
             return self.tables.forget_all();
         };
         forget.iter().for_each(|inode| self.tables.forget(*inode));
@@ -626,10 +641,10 @@ impl Names {
                 known.attempt = self.attempt;
             }
         }
-        self.kept.retain(|directory| !registered.contains(directory));
+        self.carried_over.retain(|directory| !registered.contains(directory));
     }
 
-    fn on_drop(&mut self, now: Time, drop: &CacheDrop) -> Option<KernelDrop> {
+    fn on_invalidation(&mut self, now: Time, drop: &CacheDrop) -> Option<KernelInvalidation> {
         if drop.number <= self.received {
             return None;
         }
@@ -638,20 +653,20 @@ impl Names {
         let from_ns = drop.sent_ns + 1;
         let (mut names, mut inodes) = (vec![], vec![*directory]);
         if drop.is_all {
-            self.leave(*directory);
+            self.unregister(*directory);
         }
-        self.tables.changed(*directory, None, from_ns);
+        self.tables.invalidate(*directory, None, from_ns);
         if let Some(name) = name {
-            self.tables.changed(*directory, Some(name), from_ns);
+            self.tables.invalidate(*directory, Some(name), from_ns);
             names.push((*directory, name.clone()));
         }
         if let Some(inode) = inode.filter(|inode| inode != directory) {
-            self.tables.changed(inode, None, from_ns);
+            self.tables.invalidate(inode, None, from_ns);
             inodes.push(inode);
         }
         if drop.is_hot {
             // The masters send no more invalidations for files in a hot directory.
-            self.outdate_answers(*directory);
+            self.ignore_replies_in_flight(*directory);
             self.tables.keep_subdirectories(*directory);
         }
         if drop.own.is_some_and(|own| self.own.contains_key(&own)) {
@@ -661,25 +676,25 @@ impl Names {
         if !Mutant::ConfirmBeforeKernel.on() {
             self.unfinished.insert(drop.number);
         }
-        let mut kernel = self.told.drop_late(now, drop.number, names, inodes);
+        let mut kernel = self.kernel_entries.invalidation_with_expired(now, drop.number, names, inodes);
         if drop.is_all {
-            self.told.add_directory(&mut kernel, *directory);
+            self.kernel_entries.add_directory(&mut kernel, *directory);
         }
-        Some(KernelDrop { lease: self.lease, ..kernel })
+        Some(KernelInvalidation { lease: self.lease, ..kernel })
     }
 
     /// Records that the kernel has applied an invalidation. The next poll acknowledges it to the masters.
-    pub fn dropped(&mut self, drop: &KernelDrop) {
+    pub fn on_invalidated(&mut self, drop: &KernelInvalidation) {
         if drop.lease == self.lease {
             self.unfinished.remove(&drop.number);
         }
-        self.told.dropped(drop);
+        self.kernel_entries.on_invalidated(drop);
     }
 }
 
-impl Own {
+impl AffectedEntries {
     /// Whether the change affects the attributes of an inode.
-    fn concerns(&self, inode: FileId) -> bool {
+    fn affects(&self, inode: FileId) -> bool {
         self.inodes.contains(&inode) || self.names.iter().any(|(at, _)| *at == inode)
     }
 }

@@ -12,13 +12,13 @@ const WINDOW: usize = 32;
 /// Number of directories that are remembered.
 const DIRECTORIES_MAX: usize = 64;
 /// The credit that prefetching one file costs. Opening a file that was not prefetched earns 1.
-const COST: u32 = 8;
+const PREFETCH_COST: u32 = 8;
 /// The credit with which a mount begins.
-const CREDIT_FIRST: u32 = 64 * COST;
+const INITIAL_CREDIT: u32 = 64 * PREFETCH_COST;
 /// The maximum credit of a mount.
-const CREDIT_MAX: u32 = 256 * COST;
+const CREDIT_MAX: u32 = 256 * PREFETCH_COST;
 /// With less credit than this, no new prediction is made, which would require sorting a directory.
-const CREDIT_MIN: u32 = 4 * COST;
+const CREDIT_MIN: u32 = 4 * PREFETCH_COST;
 
 #[derive(Debug)]
 struct Directory {
@@ -44,7 +44,7 @@ pub struct ReadAhead {
 
 impl Default for ReadAhead {
     fn default() -> ReadAhead {
-        ReadAhead { directories: VecDeque::new(), credit: CREDIT_FIRST, was_useful: false }
+        ReadAhead { directories: VecDeque::new(), credit: INITIAL_CREDIT, was_useful: false }
     }
 }
 
@@ -61,23 +61,23 @@ impl ReadAhead {
         let (id, file) = directory_and_file;
         let at = self.directories.iter().position(|known| known.id == id);
         let known = at.and_then(|at| self.directories.remove(at));
-        let goes_on = std::mem::replace(&mut self.was_useful, was_ahead) || known.is_some();
+        let is_scan = std::mem::replace(&mut self.was_useful, was_ahead) || known.is_some();
         let mut directory = known.unwrap_or(Directory { id, last: file, next: VecDeque::new(), ahead: 0 });
-        self.credit = (self.credit + if was_ahead { 2 * COST } else { 1 }).min(CREDIT_MAX);
+        self.credit = (self.credit + if was_ahead { 2 * PREFETCH_COST } else { 1 }).min(CREDIT_MAX);
         if was_ahead {
             directory.ahead = directory.ahead.saturating_sub(1);
-        } else if goes_on && self.credit >= CREDIT_MIN {
-            self.credit -= COST;
-            (directory.next, directory.ahead) = (following(inodes(), directory.last, file), 0);
+        } else if is_scan && self.credit >= CREDIT_MIN {
+            self.credit -= PREFETCH_COST;
+            (directory.next, directory.ahead) = (predict_next_files(inodes(), directory.last, file), 0);
         }
         if directory.ahead <= WINDOW / 2 {
             while directory.ahead < WINDOW
-                && self.credit >= COST
+                && self.credit >= PREFETCH_COST
                 && let Some(next) = directory.next.pop_front()
             {
                 if read(next) {
                     directory.ahead += 1;
-                    self.credit -= COST;
+                    self.credit -= PREFETCH_COST;
                 }
             }
         }
@@ -91,7 +91,7 @@ impl ReadAhead {
 
 /// Predicts the next files: the inodes after `file`, wrapping around. Uses name order or inode order,
 /// whichever puts `file` closer after `last`.
-fn following(by_name: Vec<FileId>, last: FileId, file: FileId) -> VecDeque<FileId> {
+fn predict_next_files(by_name: Vec<FileId>, last: FileId, file: FileId) -> VecDeque<FileId> {
     let mut by_inode = by_name.clone();
     by_inode.sort_unstable();
     let position = |all: &[FileId], inode| all.iter().position(|other| *other == inode).unwrap_or(0);

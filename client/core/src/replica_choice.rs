@@ -7,7 +7,7 @@ use common::{ChunkHandle, StoreId};
 
 /// The replicas in round-robin order for an offset. The order rotates every `stripe_bytes`, so that a stream
 /// uses all replicas, and with each attempt.
-pub fn in_turn(
+pub fn round_robin(
     handle: ChunkHandle,
     members: &[StoreId],
     offset: u64,
@@ -21,7 +21,7 @@ pub fn in_turn(
 /// Picks the index of the replica to read from, given this client's outstanding requests at each equally near
 /// replica, in round-robin order. The first replica is skipped only if it lags by more than a quarter of all
 /// these requests: smaller differences come and go during read-ahead.
-pub fn first_asked(waiting: &[usize]) -> usize {
+pub fn preferred_index(waiting: &[usize]) -> usize {
     let Some((least, fewest)) = waiting.iter().enumerate().min_by_key(|(_, count)| **count) else { return 0 };
     if waiting[0] - fewest > waiting.iter().sum::<usize>() / 4 { least } else { 0 }
 }
@@ -40,9 +40,9 @@ mod tests {
         let mut fragment = 0;
         for step in 1.. {
             while fragment < 3000 && waiting.iter().sum::<usize>() < in_flight {
-                let order = in_turn(ChunkHandle(7), &members, fragment * STRIPE, STRIPE, 0);
+                let order = round_robin(ChunkHandle(7), &members, fragment * STRIPE, STRIPE, 0);
                 let at =
-                    first_asked(&order.iter().map(|store| waiting[store.0 as usize]).collect::<Vec<_>>());
+                    preferred_index(&order.iter().map(|store| waiting[store.0 as usize]).collect::<Vec<_>>());
                 let store = order[at].0 as usize;
                 waiting[store] += 1;
                 asked[store] += 1;
@@ -62,7 +62,7 @@ mod tests {
     #[test]
     fn equally_fast_replicas_keep_their_turns() {
         assert_eq!(stream(32, [1, 1, 1]), ([1000; 3], 0));
-        assert_eq!((first_asked(&[14, 8, 10]), first_asked(&[]), first_asked(&[5])), (0, 0, 0));
+        assert_eq!((preferred_index(&[14, 8, 10]), preferred_index(&[]), preferred_index(&[5])), (0, 0, 0));
     }
 
     #[test]

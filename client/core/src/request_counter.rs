@@ -53,7 +53,7 @@ impl RequestCounter {
     /// Changes the client's id after the server has forgotten the old one. As long as `Attempts::begin`
     /// allows it, the client sends the refused request again under the new id: a server that had carried it
     /// out would still remember the client. If the id has already changed, nothing happens.
-    pub fn begin_anew(&mut self, forgotten: ClientId, new: ClientId) {
+    pub fn change_client_id(&mut self, forgotten: ClientId, new: ClientId) {
         if self.client == forgotten {
             *self = RequestCounter::new(new);
         }
@@ -84,9 +84,9 @@ mod tests {
         let third = session.begin();
         assert_eq!(session.ticket(third), Ticket { request: third, lowest: 3 });
         // A request of the old client id does not affect the new one.
-        session.begin_anew(ClientId(7), ClientId(8));
+        session.change_client_id(ClientId(7), ClientId(8));
         let new = session.begin();
-        session.begin_anew(ClientId(7), ClientId(9));
+        session.change_client_id(ClientId(7), ClientId(9));
         session.end(first);
         assert_eq!((new.client, session.ticket(new).lowest, session.is_full(1)), (ClientId(8), 1, true));
     }

@@ -24,7 +24,7 @@ pub enum RetryAction {
 #[derive(Clone, Copy, Debug)]
 pub struct Attempts {
     /// How long servers detect a duplicate of the request.
-    recognised: Span,
+    dedup_window: Span,
     /// When the first attempt was sent.
     since: Option<Time>,
 }
@@ -41,19 +41,19 @@ impl Attempts {
     }
 
     /// No limit, for a read-only request.
-    pub fn of_question() -> Attempts {
+    pub fn of_query() -> Attempts {
         Attempts::within(Span(u64::MAX))
     }
 
     /// The retry limit for a request whose duplicates servers detect for this long.
-    pub fn within(recognised: Span) -> Attempts {
-        Attempts { recognised, since: None }
+    pub fn within(dedup_window: Span) -> Attempts {
+        Attempts { dedup_window, since: None }
     }
 
     /// Begins an attempt now. Returns whether it may be sent.
     pub fn begin(&mut self, now: Time) -> bool {
         self.since.get_or_insert(now);
-        !self.are_over(now)
+        !self.have_expired(now)
     }
 
     /// Whether the request was sent.
@@ -62,14 +62,14 @@ impl Attempts {
     }
 
     /// Whether a retry is unsafe, because the servers may no longer detect it as a duplicate.
-    pub fn are_over(&self, now: Time) -> bool {
-        let is_old = self.since.is_some_and(|since| now.since(since) >= self.recognised);
+    pub fn have_expired(&self, now: Time) -> bool {
+        let is_old = self.since.is_some_and(|since| now.since(since) >= self.dedup_window);
         is_old && !Mutant::ChangeRepeated.on()
     }
 }
 
 /// The reaction to each code that stores and masters return.
-pub fn next_after(code: Code) -> RetryAction {
+pub fn retry_action(code: Code) -> RetryAction {
     match code {
         Code::StaleEpoch | Code::UnknownEpoch | Code::NotPrimary | Code::NotInSession => RetryAction::Refresh,
         Code::Reconfiguring | Code::Shutdown | Code::DiskFailed | Code::NoServers => RetryAction::Refresh,
@@ -92,7 +92,7 @@ mod tests {
         for (attempts, ms) in
             [(Attempts::of_write(), CLIENT_RETRY_MS), (Attempts::of_change(), CHANGE_RETRY_MS)]
         {
-            assert!(!attempts.have_begun() && !attempts.are_over(Time::NEVER), "no server has it");
+            assert!(!attempts.have_begun() && !attempts.have_expired(Time::NEVER), "no server has it");
             let mut attempts = attempts;
             assert!(attempts.begin(first) && attempts.have_begun());
             let mut after = |ms| attempts.begin(first + Span::from_ms(ms));

@@ -3,7 +3,7 @@
 //! Each of them answers every read, so a wrong choice costs only a second transfer. A read that crosses the border of two
 //! strips is not split: the chunk may have replicas again by now, and then the read must be atomic.
 
-use crate::replica_choice::in_turn;
+use crate::replica_choice::round_robin;
 use common::StoreId;
 use common::limits::PIECE_BYTES_MAX;
 use common::wire::ChunkConfig;
@@ -30,7 +30,7 @@ pub fn order(
     let position = (offset + u64::from(len / 2)) / u64::from(strip_bytes);
     let mut others = config.members.clone();
     let first = others.remove((position as usize).min(code.data() - 1));
-    let mut order = in_turn(config.handle, &others, offset, PIECE_BYTES_MAX as u64, attempt);
+    let mut order = round_robin(config.handle, &others, offset, PIECE_BYTES_MAX as u64, attempt);
     order.insert(0, first);
     order.sort_by_cached_key(|store| is_silent(*store));
     Some(order)

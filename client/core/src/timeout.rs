@@ -3,42 +3,42 @@
 //! "Congestion avoidance and control", SIGCOMM 1988; RFC 6298.)
 
 /// Maximum number of times that the timeout is doubled.
-const DOUBLED_MAX: u32 = 3;
+const DOUBLINGS_MAX: u32 = 3;
 
 /// The timeout for one kind of request, in milliseconds.
 #[derive(Clone, Copy, Debug)]
 pub struct Timeout {
-    least: u64,
+    min_ms: u64,
     /// Average time of answers, and average deviation from it. Both are 0 as long as nothing is known.
     smoothed: u64,
     deviation: u64,
     /// How often the timeout is doubled, because requests got no answer in time.
-    doubled: u32,
+    doublings: u32,
 }
 
 impl Timeout {
-    /// `least` is the shortest timeout.
-    pub fn new(least: u64) -> Timeout {
-        Timeout { least, smoothed: 0, deviation: 0, doubled: 0 }
+    /// `min_ms` is the shortest timeout.
+    pub fn new(min_ms: u64) -> Timeout {
+        Timeout { min_ms, smoothed: 0, deviation: 0, doublings: 0 }
     }
 
     /// How long to wait for the next answer.
     pub fn ms(&self) -> u64 {
         let usual = self.smoothed + 4 * self.deviation;
-        (usual.max(self.least) << self.doubled).min(self.least << DOUBLED_MAX)
+        (usual.max(self.min_ms) << self.doublings).min(self.min_ms << DOUBLINGS_MAX)
     }
 
     /// Records the time of an answer.
-    pub fn answered(&mut self, ms: u64) {
-        self.doubled = 0;
+    pub fn record_latency(&mut self, ms: u64) {
+        self.doublings = 0;
         self.deviation = (3 * self.deviation + self.smoothed.abs_diff(ms)) / 4;
         self.smoothed = (7 * self.smoothed + ms) / 8;
     }
 
     /// Records that a request got no answer in time. `then` is a copy of the timeout from when the request
     /// was sent. So requests that were in flight together double it only once.
-    pub fn late(&mut self, then: Timeout) {
-        self.doubled = self.doubled.max((then.doubled + 1).min(DOUBLED_MAX));
+    pub fn record_timeout(&mut self, then: Timeout) {
+        self.doublings = self.doublings.max((then.doublings + 1).min(DOUBLINGS_MAX));
     }
 }
 
@@ -49,11 +49,11 @@ mod tests {
     #[test]
     fn it_follows_what_answers_take_and_is_never_short() {
         let mut timeout = Timeout::new(700);
-        (0..20).for_each(|_| timeout.answered(30));
+        (0..20).for_each(|_| timeout.record_latency(30));
         assert_eq!(timeout.ms(), 700);
-        (0..50).for_each(|n| timeout.answered(if n % 2 == 0 { 1000 } else { 2000 }));
+        (0..50).for_each(|n| timeout.record_latency(if n % 2 == 0 { 1000 } else { 2000 }));
         assert!((2000..5600).contains(&timeout.ms()), "{}", timeout.ms());
-        (0..50).for_each(|_| timeout.answered(30));
+        (0..50).for_each(|_| timeout.record_latency(30));
         assert_eq!(timeout.ms(), 700);
     }
 
@@ -61,11 +61,11 @@ mod tests {
     fn it_doubles_once_for_requests_that_were_in_flight_together() {
         let mut timeout = Timeout::new(700);
         let then = timeout;
-        (0..6).for_each(|_| timeout.late(then));
+        (0..6).for_each(|_| timeout.record_timeout(then));
         assert_eq!(timeout.ms(), 1400);
-        (0..6).for_each(|_| timeout.late(timeout));
+        (0..6).for_each(|_| timeout.record_timeout(timeout));
         assert_eq!(timeout.ms(), 5600);
-        timeout.answered(100);
+        timeout.record_latency(100);
         assert_eq!(timeout.ms(), 700, "an answer ends it");
     }
 }

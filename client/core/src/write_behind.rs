@@ -24,7 +24,7 @@ use common::limits::{DELEGATION_RETURN_MS, DRIFT_PERCENT, LOCK_WAIT_MS};
 use common::wire::client_master::{Attr, FileKind, Policy, SetTime};
 use common::wire::delegation::DELEGATION_MS;
 use common::{Code, FileId, Mutant, Span, Time};
-use queue::{Bytes, Queue};
+use queue::{DataState, Queue};
 use std::collections::VecDeque;
 use std::ops::Range;
 use tables::{Node, Tables};
@@ -117,7 +117,7 @@ impl WriteBehind {
     /// Renews the delegations, after the masters have answered a request sent at `sent`. Has no effect while
     /// a recalled directory is overdue: the masters may then revoke all delegations at any moment.
     pub fn renewed(&mut self, sent: Time) {
-        let is_late = self.tables.wanted_since().is_some_and(|since| sent.since(since) >= RETURNED_WITHIN);
+        let is_late = self.tables.oldest_recall().is_some_and(|since| sent.since(since) >= RETURNED_WITHIN);
         if is_late {
             return;
         }
@@ -251,13 +251,13 @@ impl WriteBehind {
         match self.tables.entry(directory, name) {
             tables::Entry::Unknown => Found::Unknown,
             tables::Entry::Absent => Found::Absent,
-            tables::Entry::Leads(inode) => self.attr(inode, now).map_or(Found::Inode(inode), Found::Attr),
+            tables::Entry::Found(inode) => self.attr(inode, now).map_or(Found::Inode(inode), Found::Attr),
         }
     }
 
     /// Looks up a subdirectory of a delegated directory. The result can be stale.
     pub fn subdirectory(&self, directory: FileId, name: &[u8]) -> Option<FileId> {
-        let tables::Entry::Leads(inode) = self.tables.entry(directory, name) else { return None };
+        let tables::Entry::Found(inode) = self.tables.entry(directory, name) else { return None };
         self.tables.node(inode).is_some_and(|node| node.attr.kind == FileKind::Directory).then_some(inode)
     }
 
@@ -268,14 +268,14 @@ impl WriteBehind {
         directory: FileId,
         after: &[u8],
         limit: usize,
-        exact: bool,
+        needs_current_attrs: bool,
         now: Time,
     ) -> Option<Page<Attr>> {
         if !self.holds(directory, now) {
             return None;
         }
         let (names, more) = self.tables.names_after(directory, after, limit)?;
-        let mut attr = |inode| match exact {
+        let mut attr = |inode| match needs_current_attrs {
             true => self.attr(inode, now),
             false => self.tables.node(inode).map(|node| node.attr.clone()),
         };
@@ -290,7 +290,7 @@ impl WriteBehind {
         }
         let node = self.tables.node(inode)?;
         let directory = if node.attr.kind == FileKind::Directory { inode } else { node.directory };
-        let attr = node.is_exact.then(|| node.attr.clone())?;
+        let attr = node.is_current.then(|| node.attr.clone())?;
         self.tables.usable(directory, now).map(|_| attr)
     }
 
@@ -331,11 +331,11 @@ impl WriteBehind {
 
     /// The nearest ancestor that the masters know, or the inode itself if they know it.
     pub fn known_above(&self, inode: FileId) -> FileId {
-        self.above(inode).find(|at| !self.is_uncreated(*at)).unwrap_or(FileId::ROOT)
+        self.ancestors(inode).find(|at| !self.is_uncreated(*at)).unwrap_or(FileId::ROOT)
     }
 
     /// The inode and the directories above it, as far as they are known here.
-    fn above(&self, inode: FileId) -> impl Iterator<Item = FileId> + '_ {
+    fn ancestors(&self, inode: FileId) -> impl Iterator<Item = FileId> + '_ {
         std::iter::successors(Some(inode), |at| {
             self.tables.node(*at).map(|node| node.directory).filter(|directory| directory != at)
         })
@@ -425,7 +425,7 @@ impl WriteBehind {
     /// file, and then asks the masters for its chunks.
     pub fn opens_to_write(&mut self, file: FileId) -> bool {
         if self.queue.has_unsent_name(file) {
-            self.queue.set_bytes(file, Bytes::Open);
+            self.queue.set_data_state(file, DataState::Open);
             self.queue.count_writer(file, 1);
             return true;
         }
@@ -444,8 +444,8 @@ impl WriteBehind {
             return self.tables.forget_attr(file);
         }
         // The program may have closed another descriptor of the file earlier.
-        self.queue.set_bytes(file, Bytes::Open);
-        let time_ns = self.time(now_ns, &[file]);
+        self.queue.set_data_state(file, DataState::Open);
+        let time_ns = self.monotonic_time_ns(now_ns, &[file]);
         let Some(node) = self.tables.node_mut(file) else { return };
         node.attr.length = node.attr.length.max(end);
         // If the file reported no chunk, programs would take it for sparse, and search for holes before
@@ -501,8 +501,8 @@ impl WriteBehind {
 }
 
 impl Node {
-    fn exact(directory: FileId, attr: Attr) -> Node {
-        Node { directory, attr, is_exact: true, is_as_listed: false }
+    fn current(directory: FileId, attr: Attr) -> Node {
+        Node { directory, attr, is_current: true, is_as_listed: false }
     }
 }
 

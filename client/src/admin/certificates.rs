@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Time limit for connecting to a master, and for its answer.
-const DIAL_LIMIT: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How many paths of typical length fit into one reply.
 const PATHS_AT_A_TIME: usize = 256;
@@ -76,7 +76,7 @@ impl Client {
             MasterReply::Access(AccessReply::Members { items, more }) => Ok((items, more)),
             _ => Err(Error::Unexpected("members")),
         };
-        self.inner.masters.ask_pages(request, page).await
+        self.inner.masters.fetch_all_pages(request, page).await
     }
 
     /// For administrators: the clients that cannot destroy snapshots or the trash.
@@ -138,11 +138,11 @@ impl Client {
             // The masters serve this client without a certificate, so they serve everybody.
             return Ok(Security::Open);
         }
-        let ms = DIAL_LIMIT.as_millis() as u64;
+        let ms = CONNECT_TIMEOUT.as_millis() as u64;
         let unknown = |last| Error::unanswered_query("the leading master without a certificate", ms, last);
         let leader = status.masters.iter().find(|(id, ..)| Some(*id) == status.leader);
         let (_, addr, _) = leader.ok_or_else(|| unknown("no master leads".into()))?;
-        let limit = self.inner.masters.group().round_trip().for_reply(DIAL_LIMIT);
+        let limit = self.inner.masters.group().round_trip().for_reply(CONNECT_TIMEOUT);
         let conn = match Conn::dial(addr, Caller::Client, self.inner.masters.cluster(), limit).await {
             Err(NetError::Refused { .. }) => return Ok(Security::Closed),
             dialled => dialled.map_err(|error| unknown(error.to_string()))?,

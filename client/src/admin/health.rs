@@ -9,9 +9,9 @@ use std::pin::pin;
 use std::time::{Duration, Instant};
 
 /// How long to wait for the leader's report: enough for an election and the first heartbeats of the stores.
-const LEADER_WITHIN: Duration = Duration::from_millis(6500);
+const LEADER_TIMEOUT: Duration = Duration::from_millis(6500);
 /// If the leader has not replied after this time, each master is queried to see whether a quorum is up.
-const LEADER_SOON: Duration = Duration::from_millis(1500);
+const QUORUM_CHECK_AFTER: Duration = Duration::from_millis(1500);
 
 impl Client {
     /// Declares that the cluster is small on purpose. Its health report then has no warning about too few masters or
@@ -32,7 +32,7 @@ impl Client {
     /// The masters refuse this client, or are of an earlier version.
     pub async fn health_report(&self) -> Result<HealthReport> {
         let began = Instant::now();
-        let deadline = began + LEADER_WITHIN.min(self.inner.config.deadline);
+        let deadline = began + LEADER_TIMEOUT.min(self.inner.config.deadline);
         let masters = &self.inner.masters;
         let mut asked =
             pin!(masters.in_foreground(masters.ask_until(&MasterRequest::HealthReport, deadline)));
@@ -40,7 +40,7 @@ impl Client {
             let problem = no_leader::problem(&answers, self.masters(), began.elapsed());
             HealthReport { problems: vec![problem], ..HealthReport::default() }
         };
-        let answer = match self.within(LEADER_SOON, &mut asked).await {
+        let answer = match self.within(QUORUM_CHECK_AFTER, &mut asked).await {
             Some(answer) => answer,
             None => {
                 // Without a quorum no leader can be elected, so there is no point in waiting.

@@ -1,6 +1,6 @@
 //! The state of single masters, and changes of their group.
 
-use crate::masters::STATUS_LIMIT;
+use crate::masters::STATUS_TIMEOUT;
 use crate::support::error::needs_upgrade;
 use crate::{Client, Error, Result};
 use common::Feature;
@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// Time limit for adding a master. It may have to receive a Raft snapshot with a hundred million files.
-const CHANGE_LIMIT: Duration = Duration::from_secs(700);
+const ADD_MASTER_TIMEOUT: Duration = Duration::from_secs(700);
 
 impl Client {
     /// The state of the cluster, from the leading master.
@@ -26,7 +26,7 @@ impl Client {
     /// The version of one master's build; `None` if it does not answer, or is of an earlier build.
     pub async fn version_of(&self, addr: &str) -> Option<String> {
         let conn = self.inner.masters.group().dial(addr).await.ok()?;
-        match conn.call::<_, MasterReply>(&MasterRequest::Version, 0, vec![], STATUS_LIMIT).await {
+        match conn.call::<_, MasterReply>(&MasterRequest::Version, 0, vec![], STATUS_TIMEOUT).await {
             Ok((MasterReply::Version(version), _)) => Some(version),
             _ => None,
         }
@@ -56,7 +56,7 @@ impl Client {
             Error::unanswered_query(format!("the master at {addr}"), ms, last)
         };
         let conn = self.inner.masters.group().dial(addr).await.map_err(|e| late(e.to_string()))?;
-        match conn.call::<_, MasterReply>(&request, 0, vec![], STATUS_LIMIT).await {
+        match conn.call::<_, MasterReply>(&request, 0, vec![], STATUS_TIMEOUT).await {
             Ok((MasterReply::SlowRequests(requests), _)) => Ok(requests),
             Ok((MasterReply::Refused { code, about, .. }, _)) => Err(common::Refusal { code, about }.into()),
             Ok(_) => Err(Error::Unexpected("slow requests")),
@@ -85,7 +85,7 @@ impl Client {
         // Masters of an earlier build cannot decode the new request, and one of them may be the leader.
         let is_known = self.status().await?.has(Feature::ChangeMasters);
         let deadline = match change {
-            MasterChange::Add { .. } => Instant::now() + CHANGE_LIMIT,
+            MasterChange::Add { .. } => Instant::now() + ADD_MASTER_TIMEOUT,
             _ => self.inner.masters.deadline(),
         };
         let request = match change {

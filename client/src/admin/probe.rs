@@ -2,7 +2,7 @@
 //! their MTU, small messages pass and data does not.
 
 use crate::Client;
-use crate::chunk::connections::Class;
+use crate::chunk::connections::TrafficClass;
 use bytes::Bytes;
 use common::limits::{PIECE_BYTES_MAX, WRITE_BYTES_MAX};
 use common::wire::Piece;
@@ -12,7 +12,7 @@ use common_net::NetError;
 use std::time::Duration;
 
 /// Timeout for the reply, long enough for a retransmission.
-const LIMIT: Duration = Duration::from_secs(5);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How far a frame of `PIECE_BYTES_MAX` got.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,7 +29,7 @@ impl Client {
     /// Sends a store a frame of the maximum size. The store refuses it without writing anything, because it belongs
     /// to a write that would be too long.
     pub async fn probe(&self, store: StoreId) -> Probe {
-        let conn = match self.inner.io.conn(store, Class::Bulk).await {
+        let conn = match self.inner.io.conn(store, TrafficClass::Bulk).await {
             Ok(conn) => conn,
             Err(error) => return Probe::Unreachable(error.to_string()),
         };
@@ -42,7 +42,7 @@ impl Client {
             chain: vec![],
             piece: Piece::of(&data),
         };
-        match conn.call::<_, ClientChunkReply>(&message, 0, vec![data], LIMIT).await {
+        match conn.call::<_, ClientChunkReply>(&message, 0, vec![data], REPLY_TIMEOUT).await {
             // A refusal also proves that the frame arrived.
             Ok(_) | Err(NetError::Refused { .. }) => Probe::Arrived,
             Err(error) => Probe::Lost(error.to_string()),

@@ -64,7 +64,7 @@ impl Client {
         len: u32,
     ) -> Result<Vec<bytes::Bytes>> {
         let msg = ClientChunk::ReadStrip { handle: config.handle, offset, len };
-        let read = self.inner.io.ask_for_data(config, store, msg, len).await;
+        let read = self.inner.io.request_data(config, store, msg, len).await;
         read.map_err(|failure| read_error(config.handle, store, failure))
     }
 

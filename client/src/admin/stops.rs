@@ -15,7 +15,7 @@ impl Client {
         let verdicts =
             match (if_supported(self.ask(MasterRequest::Stop { who: Some(who), wish }).await)?, who) {
                 (Some(reply), _) => unpack!(reply, Stops, "a verdict")?,
-                (None, Principal::Server(server)) => self.plan_stop_as_released(server, wish).await?,
+                (None, Principal::Server(server)) => self.plan_stop_with_old_masters(server, wish).await?,
                 (None, _) => return Err(needs_upgrade("the masters are of an earlier build: upgrade them")),
             };
         Ok(verdicts
@@ -46,7 +46,7 @@ impl Client {
 
     /// Emulates `plan_stop` for old masters, which assess only servers in maintenance: announces a
     /// maintenance, reads the verdict, and then sets the maintenance time that was really wanted.
-    async fn plan_stop_as_released(&self, server: ServerId, wish: StopWish) -> Result<Vec<StopVerdict>> {
+    async fn plan_stop_with_old_masters(&self, server: ServerId, wish: StopWish) -> Result<Vec<StopVerdict>> {
         let before =
             self.maintained().await?.iter().find(|item| item.server == server).map_or(0, |item| item.left_ms);
         self.maintain(server, Duration::from_millis(before.max(60_000))).await?;

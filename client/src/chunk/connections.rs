@@ -11,11 +11,11 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 /// Time limit for connecting to a store.
-const DIAL_LIMIT: Duration = Duration::from_millis(300);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The purpose of a connection. Small messages do not wait behind data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Class {
+pub(crate) enum TrafficClass {
     Control,
     Bulk,
 }
@@ -30,7 +30,7 @@ const RECONNECT_PAUSE_MIN: Duration = Duration::from_secs(1);
 const RECONNECT_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Pause between reconnects if the unresponsive store is needed: the masters still name it as primary, or no
 /// other replica replies.
-const SOON: Duration = Duration::from_millis(100);
+const URGENT_RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 
 /// If a store cannot be reached, the masters are asked for its address this often.
 const LOOK_UP_EVERY: Duration = Duration::from_secs(1);
@@ -51,20 +51,20 @@ struct KnownStore {
 
 /// The reconnect state of an unresponsive store. Requests to the store fail fast, so that callers use other
 /// replicas or get another primary from the masters. Reconnects run in the background.
-struct Silence {
+struct Unresponsive {
     addr: String,
     since: Instant,
     /// When the last reconnect began.
-    asked: Instant,
-    is_asked: bool,
+    last_attempt: Instant,
+    is_reconnecting: bool,
     /// The backoff before the next reconnect.
     pause: Duration,
 }
 
 pub(crate) struct Conns {
     table: Mutex<HashMap<StoreId, KnownStore>>,
-    slots: Mutex<HashMap<(StoreId, Class), Slot>>,
-    silent: Arc<Mutex<HashMap<StoreId, Silence>>>,
+    slots: Mutex<HashMap<(StoreId, TrafficClass), Slot>>,
+    silent: Arc<Mutex<HashMap<StoreId, Unresponsive>>>,
     suspects: Mutex<HashMap<StoreId, Instant>>,
     /// When the masters were last asked for the address of a store whose connection had broken.
     looked_up: Mutex<HashMap<StoreId, Instant>>,
@@ -137,7 +137,7 @@ impl Conns {
     /// one is due, since no request is sent to an unresponsive store.
     pub fn is_suspect(&self, cluster: ClusterId, store: StoreId) -> bool {
         if self.silent.lock().expect("never poisoned").contains_key(&store) {
-            self.ask_again(cluster, store, None);
+            self.reconnect_in_background(cluster, store, None);
             return true;
         }
         let suspects = self.suspects.lock().expect("never poisoned");
@@ -157,30 +157,30 @@ impl Conns {
     }
 
     /// Looks at the connection to a store, unless there is none, or a request is about to use or replace it.
-    fn peek<T>(&self, store: StoreId, class: Class, look: impl FnOnce(&Conn) -> T) -> Option<T> {
+    fn peek<T>(&self, store: StoreId, class: TrafficClass, look: impl FnOnce(&Conn) -> T) -> Option<T> {
         let slot = self.slots.lock().expect("never poisoned").get(&(store, class)).cloned()?;
         slot.try_lock().ok()?.as_ref().map(look)
     }
 
     /// Number of unanswered requests on the connection to a store.
-    pub fn waiting(&self, store: StoreId, class: Class) -> usize {
+    pub fn waiting(&self, store: StoreId, class: TrafficClass) -> usize {
         self.peek(store, class, Conn::waiting).unwrap_or(0)
     }
 
     /// Whether requests have waited for a store for this time without the arrival of any data.
-    pub fn is_late(&self, store: StoreId, class: Class, after: Duration) -> bool {
+    pub fn is_late(&self, store: StoreId, class: TrafficClass, after: Duration) -> bool {
         let is_late = |conn: &Conn| conn.silent_for() > conn.round_trip().for_transfer(after);
         self.peek(store, class, is_late) == Some(true)
     }
 
     /// Whether data has arrived from a store within this time.
-    pub fn is_heard(&self, store: StoreId, class: Class, within: Duration) -> bool {
+    pub fn has_received(&self, store: StoreId, class: TrafficClass, within: Duration) -> bool {
         self.peek(store, class, |conn| conn.receive_progress().quiet() < within) == Some(true)
     }
 
     /// Whether to ask the masters for the address of a store: the connection to it has broken, and they were not asked a
     /// moment ago.
-    pub fn may_have_moved(&self, store: StoreId, class: Class) -> bool {
+    pub fn may_have_moved(&self, store: StoreId, class: TrafficClass) -> bool {
         if self.peek(store, class, Conn::is_closed) != Some(true) {
             return false;
         }
@@ -193,7 +193,12 @@ impl Conns {
     }
 
     /// The connection to a store. It is created if there is none.
-    pub async fn get(&self, cluster: ClusterId, store: StoreId, class: Class) -> Result<Conn, NetError> {
+    pub async fn get(
+        &self,
+        cluster: ClusterId,
+        store: StoreId,
+        class: TrafficClass,
+    ) -> Result<Conn, NetError> {
         let slot = self.slots.lock().expect("never poisoned").entry((store, class)).or_default().clone();
         let mut conn = slot.lock().await;
         let known = self.table.lock().expect("never poisoned").get(&store).cloned();
@@ -201,22 +206,23 @@ impl Conns {
             return Err(NetError::Refused { addr: store.to_string(), refusal: Code::NoSuchStore.into() });
         };
         let silent_since = self.silent_since(store, &addr);
-        let is_heard =
+        let has_received =
             |conn: &&Conn| silent_since.is_none_or(|since| conn.receive_progress().quiet() < since.elapsed());
-        if let Some(conn) = conn.as_ref().filter(|conn| self.is_usable(conn, &addr)).filter(is_heard) {
+        if let Some(conn) = conn.as_ref().filter(|conn| self.is_usable(conn, &addr)).filter(has_received) {
             if silent_since.is_some() {
                 self.silent.lock().expect("never poisoned").remove(&store);
             }
             return Ok(conn.clone());
         }
         if silent_since.is_some() {
-            self.ask_again(cluster, store, None);
-            let ms = self.distances.to(&addr).for_reply(DIAL_LIMIT).as_millis() as u64;
+            self.reconnect_in_background(cluster, store, None);
+            let ms = self.distances.to(&addr).for_reply(CONNECT_TIMEOUT).as_millis() as u64;
             return Err(NetError::Timeout { addr, ms });
         }
         let who = Introduction { cluster, ..self.introduction.clone() };
         let dialled =
-            Conn::dial_measuring(&addr, &who, Expected::Server(server), DIAL_LIMIT, &self.distances).await;
+            Conn::dial_measuring(&addr, &who, Expected::Server(server), CONNECT_TIMEOUT, &self.distances)
+                .await;
         let answers_again = conn.as_ref().filter(|conn| self.is_usable(conn, &addr));
         if let (Err(NetError::Timeout { .. }), Some(conn)) = (&dialled, answers_again) {
             // The old connection works again, so the link was only congested.
@@ -231,11 +237,18 @@ impl Conns {
             // Mark the store unresponsive only if both connections are quiet: one of them may be saturating
             // the link.
             Err(NetError::Timeout { .. })
-                if ![Class::Control, Class::Bulk].iter().any(|c| self.is_heard(store, *c, lately)) =>
+                if ![TrafficClass::Control, TrafficClass::Bulk]
+                    .iter()
+                    .any(|c| self.has_received(store, *c, lately)) =>
             {
                 let now = Instant::now();
-                let silence =
-                    Silence { addr, since: now, asked: now, is_asked: false, pause: RECONNECT_PAUSE_MIN };
+                let silence = Unresponsive {
+                    addr,
+                    since: now,
+                    last_attempt: now,
+                    is_reconnecting: false,
+                    pause: RECONNECT_PAUSE_MIN,
+                };
                 self.silent.lock().expect("never poisoned").insert(store, silence);
             }
             _ => {}
@@ -256,30 +269,37 @@ impl Conns {
 
     /// Reconnects to an unresponsive store without the usual backoff, because no other store can serve the
     /// request.
-    pub fn needs(&self, cluster: ClusterId, store: StoreId) {
-        self.ask_again(cluster, store, Some(SOON));
+    pub fn reconnect_soon(&self, cluster: ClusterId, store: StoreId) {
+        self.reconnect_in_background(cluster, store, Some(URGENT_RECONNECT_PAUSE));
     }
 
     /// Reconnects to an unresponsive store in the background, if `pause` has passed since the last attempt.
     /// `None` selects exponential backoff.
-    fn ask_again(&self, cluster: ClusterId, store: StoreId, pause: Option<Duration>) {
+    fn reconnect_in_background(&self, cluster: ClusterId, store: StoreId, pause: Option<Duration>) {
         let known = self.table.lock().expect("never poisoned").get(&store).cloned();
         let Some(KnownStore { addr, server, .. }) = known else { return };
         match self.silent.lock().expect("never poisoned").get_mut(&store) {
             Some(silence)
-                if !silence.is_asked && silence.asked.elapsed() >= pause.unwrap_or(silence.pause) =>
+                if !silence.is_reconnecting
+                    && silence.last_attempt.elapsed() >= pause.unwrap_or(silence.pause) =>
             {
-                (silence.asked, silence.is_asked) = (Instant::now(), true);
+                (silence.last_attempt, silence.is_reconnecting) = (Instant::now(), true);
             }
             _ => return,
         }
         let who = Introduction { cluster, ..self.introduction.clone() };
         let (silent, distances) = (self.silent.clone(), self.distances.clone());
-        let slot =
-            self.slots.lock().expect("never poisoned").entry((store, Class::Control)).or_default().clone();
+        let slot = self
+            .slots
+            .lock()
+            .expect("never poisoned")
+            .entry((store, TrafficClass::Control))
+            .or_default()
+            .clone();
         tokio::spawn(async move {
             let dialled =
-                Conn::dial_measuring(&addr, &who, Expected::Server(server), DIAL_LIMIT, &distances).await;
+                Conn::dial_measuring(&addr, &who, Expected::Server(server), CONNECT_TIMEOUT, &distances)
+                    .await;
             let answers = dialled.is_ok();
             if let Ok(conn) = dialled {
                 *slot.lock().await = Some(conn);
@@ -288,7 +308,7 @@ impl Conns {
             if answers {
                 silent.remove(&store);
             } else if let Some(silence) = silent.get_mut(&store) {
-                silence.is_asked = false;
+                silence.is_reconnecting = false;
                 if pause.is_none() {
                     silence.pause = (silence.pause * 2).min(RECONNECT_PAUSE_MAX);
                 }
@@ -348,7 +368,8 @@ mod tests {
         // The kernel accepts connections for a process that hangs.
         let (hangs, addr) = listen().await;
         conns.set_table(&store_at(addr));
-        let all = (0..50).map(|n| conns.get(CLUSTER, STORE, [Class::Control, Class::Bulk][n % 2]));
+        let all =
+            (0..50).map(|n| conns.get(CLUSTER, STORE, [TrafficClass::Control, TrafficClass::Bulk][n % 2]));
         let all = futures::future::join_all(all).await;
         assert!(all.iter().all(|conn| matches!(conn, Err(NetError::Timeout { .. }))));
         // Each attempt to connect has waited for the time limit, and is still in the listener's queue.
@@ -360,8 +381,8 @@ mod tests {
 
         // The store resumes at the same address.
         tokio::spawn(serve(hangs, CLUSTER, Arc::new(Hangs)));
-        while conns.get(CLUSTER, STORE, Class::Control).await.is_err() {
-            conns.needs(CLUSTER, STORE);
+        while conns.get(CLUSTER, STORE, TrafficClass::Control).await.is_err() {
+            conns.reconnect_soon(CLUSTER, STORE);
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         assert!(!conns.is_suspect(CLUSTER, STORE));
@@ -369,11 +390,11 @@ mod tests {
         // The store returns with another address.
         let (gone, addr) = listen().await;
         conns.set_table(&store_at(addr));
-        conns.get(CLUSTER, STORE, Class::Control).await.map(drop).unwrap_err();
+        conns.get(CLUSTER, STORE, TrafficClass::Control).await.map(drop).unwrap_err();
         let (new, addr) = listen().await;
         tokio::spawn(serve(new, CLUSTER, Arc::new(Hangs)));
         conns.set_table(&store_at(addr));
-        let conn = conns.get(CLUSTER, STORE, Class::Control).await.unwrap();
+        let conn = conns.get(CLUSTER, STORE, TrafficClass::Control).await.unwrap();
         assert_eq!(conn.addr(), addr.to_string());
         drop(gone);
     }
@@ -383,12 +404,12 @@ mod tests {
     async fn a_store_that_was_needed_often_is_used_soon_after_its_return() {
         let (conns, (hangs, addr)) = (conns(), listen().await);
         conns.set_table(&store_at(addr));
-        conns.get(CLUSTER, STORE, Class::Control).await.map(drop).unwrap_err();
-        let is_asked = || conns.silent.lock().unwrap()[&STORE].is_asked;
+        conns.get(CLUSTER, STORE, TrafficClass::Control).await.map(drop).unwrap_err();
+        let is_reconnecting = || conns.silent.lock().unwrap()[&STORE].is_reconnecting;
         for _ in 0..4 {
-            tokio::time::sleep(SOON).await;
-            conns.needs(CLUSTER, STORE);
-            while is_asked() {
+            tokio::time::sleep(URGENT_RECONNECT_PAUSE).await;
+            conns.reconnect_soon(CLUSTER, STORE);
+            while is_reconnecting() {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         }
@@ -407,16 +428,16 @@ mod tests {
         server
             .spawn(async { serve(TcpListener::from_std(listener).unwrap(), CLUSTER, Arc::new(Hangs)).await });
         conns.set_table(&store_at(addr));
-        let conn = conns.get(CLUSTER, STORE, Class::Control).await.unwrap();
-        assert!(!conns.may_have_moved(STORE, Class::Control));
+        let conn = conns.get(CLUSTER, STORE, TrafficClass::Control).await.unwrap();
+        assert!(!conns.may_have_moved(STORE, TrafficClass::Control));
         server.shutdown_background();
         while !conn.is_closed() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        let asks = (0..10).filter(|_| conns.may_have_moved(STORE, Class::Control)).count();
+        let asks = (0..10).filter(|_| conns.may_have_moved(STORE, TrafficClass::Control)).count();
         assert_eq!(asks, 1);
         tokio::time::sleep(LOOK_UP_EVERY).await;
-        assert!(conns.may_have_moved(STORE, Class::Control));
+        assert!(conns.may_have_moved(STORE, TrafficClass::Control));
     }
 
     /// A store that answers only when it is told to.
@@ -444,7 +465,7 @@ mod tests {
         let answers = Arc::new(Notify::new());
         let server = tokio::spawn(serve(accepts, CLUSTER, Arc::new(Busy(answers.clone()))));
         conns.set_table(&store_at(addr));
-        let first = conns.get(CLUSTER, STORE, Class::Control).await.unwrap();
+        let first = conns.get(CLUSTER, STORE, TrafficClass::Control).await.unwrap();
         // From now on, new connections get no answer.
         server.abort();
         server.await.unwrap_err();
@@ -455,7 +476,7 @@ mod tests {
         }
         // The store's task runs only when the client has begun to connect again.
         answers.notify_one();
-        assert!(conns.get(CLUSTER, STORE, Class::Control).await.unwrap().is(&first));
+        assert!(conns.get(CLUSTER, STORE, TrafficClass::Control).await.unwrap().is(&first));
         assert!(!conns.is_suspect(CLUSTER, STORE));
     }
 
@@ -464,14 +485,17 @@ mod tests {
         let (conns, (listener, addr)) = (conns(), listen().await);
         tokio::spawn(serve(listener, CLUSTER, Arc::new(Hangs)));
         conns.set_table(&store_at(addr));
-        let first = conns.get(CLUSTER, STORE, Class::Control).await.unwrap();
+        let first = conns.get(CLUSTER, STORE, TrafficClass::Control).await.unwrap();
         tokio::time::sleep(SILENT_AFTER).await;
-        assert!(conns.get(CLUSTER, STORE, Class::Control).await.unwrap().is(&first), "nothing was asked");
+        assert!(
+            conns.get(CLUSTER, STORE, TrafficClass::Control).await.unwrap().is(&first),
+            "nothing was asked"
+        );
         let _answer =
             first.send(&ClientChunk::Stat { handle: common::ChunkHandle(7) }, 0, vec![]).await.unwrap();
         while !is_silent(&first) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        assert!(!conns.get(CLUSTER, STORE, Class::Control).await.unwrap().is(&first));
+        assert!(!conns.get(CLUSTER, STORE, TrafficClass::Control).await.unwrap().is(&first));
     }
 }

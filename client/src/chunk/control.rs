@@ -1,8 +1,8 @@
 //! Requests about a chunk that carry no data: asks for its length, seals it, announces a truncation, and forks it.
 
 use super::{Attempt, ChunkIo, FailedAttempt};
-use crate::chunk::connections::Class;
-use crate::chunk::write::WRITE_LIMIT;
+use crate::chunk::connections::TrafficClass;
+use crate::chunk::write::WRITE_TIMEOUT;
 use crate::support::backoff::Backoff;
 use crate::{Error, Result};
 use client_core::RetryAction;
@@ -16,15 +16,15 @@ use futures::{StreamExt, TryStreamExt, stream};
 use std::time::{Duration, Instant};
 
 /// Time limit for asking a replica for the state of a chunk.
-pub(super) const STAT_LIMIT: Duration = Duration::from_millis(1000);
+pub(super) const STAT_TIMEOUT: Duration = Duration::from_millis(1000);
 /// Number of primaries that are notified of a truncation concurrently.
-const INFORMED_AT_ONCE: usize = 32;
+const CONCURRENT_NOTIFICATIONS: usize = 32;
 /// After this time, a primary that cannot be reached knows of the truncation: it has renewed its lease and
 /// learned of it from the masters, or has lost its lease.
-pub(crate) const GONE: Duration = Duration::from_millis(CUT_KNOWN_MS);
+pub(crate) const TRUNCATION_KNOWN_AFTER: Duration = Duration::from_millis(CUT_KNOWN_MS);
 /// Time limit for a fork. The primary first waits until all writes to the chunk are committed, and then for
 /// the other replicas.
-const FORK_LIMIT: Duration = Duration::from_millis(2 * APPLY_TIMEOUT_MS + 500);
+const FORK_TIMEOUT: Duration = Duration::from_millis(2 * APPLY_TIMEOUT_MS + 500);
 
 /// The state of a chunk at one of its replicas.
 #[derive(Clone, Debug)]
@@ -85,15 +85,15 @@ impl ChunkIo {
     /// Asks a replica for its state, once.
     pub async fn stat_replica(&self, config: &ChunkConfig, store: StoreId) -> Attempt<ReplicaView> {
         let msg = ClientChunk::Stat { handle: config.handle };
-        state_in(self.call_store(config, store, msg, vec![], STAT_LIMIT).await?, store)
+        parse_stat_reply(self.call_store(config, store, msg, vec![], STAT_TIMEOUT).await?, store)
     }
 
     /// Like `stat_replica`, for the primary. Also returns the sealed length, if the chunk is sealed.
     pub async fn stat_primary(&self, config: &ChunkConfig) -> Attempt<(ReplicaView, Option<u64>)> {
         let msg = ClientChunk::Stat { handle: config.handle };
-        let answer = self.call_store(config, config.primary, msg, vec![], STAT_LIMIT).await?;
+        let answer = self.call_store(config, config.primary, msg, vec![], STAT_TIMEOUT).await?;
         let sealed = if let ClientChunkReply::Stat { sealed, .. } = answer { sealed } else { None };
-        let view = state_in(answer, config.primary)?;
+        let view = parse_stat_reply(answer, config.primary)?;
         // If the two lengths differ, the file was truncated, and only the masters know the right length.
         let sealed = sealed.filter(|sealed| *sealed == view.length);
         Ok((view, sealed))
@@ -132,7 +132,7 @@ impl ChunkIo {
 
     /// Sends `Seal` or `Truncated` to the primary of a chunk, and returns the chunk's length.
     async fn seal_or_confirm(&self, config: &ChunkConfig, msg: ClientChunk) -> Attempt<u64> {
-        match self.call_store(config, config.primary, msg, vec![], WRITE_LIMIT).await? {
+        match self.call_store(config, config.primary, msg, vec![], WRITE_TIMEOUT).await? {
             ClientChunkReply::Sealed { length } => Ok(length),
             ClientChunkReply::Refused(refusal) => Err(FailedAttempt::refused(refusal)),
             _ => Err(FailedAttempt::new("an answer that does not fit", RetryAction::Wait)),
@@ -147,11 +147,11 @@ impl ChunkIo {
         length: u64,
         deadline: Instant,
     ) -> Result<()> {
-        let tell =
+        let notify =
             |chunk: &ChunkInfo| self.report_to_primary(chunk.config.clone(), chunk.start < length, deadline);
-        let tells: Vec<_> = chunks.iter().map(tell).collect();
-        let told = stream::iter(tells).buffer_unordered(INFORMED_AT_ONCE).try_collect();
-        tokio::time::timeout(GONE, told).await.unwrap_or(Ok(()))
+        let notifications: Vec<_> = chunks.iter().map(notify).collect();
+        let notified = stream::iter(notifications).buffer_unordered(CONCURRENT_NOTIFICATIONS).try_collect();
+        tokio::time::timeout(TRUNCATION_KNOWN_AFTER, notified).await.unwrap_or(Ok(()))
     }
 
     async fn report_to_primary(
@@ -181,9 +181,9 @@ impl ChunkIo {
     /// Forks a chunk on its replicas, and returns the length of the fork.
     pub async fn fork(&self, of: &ChunkConfig, to: ChunkConfig) -> std::result::Result<u64, ForkFailure> {
         let net = |e: common_net::NetError| ForkFailure::Impossible(e.to_string());
-        let conn = self.conn(of.primary, Class::Control).await.map_err(net)?;
+        let conn = self.conn(of.primary, TrafficClass::Control).await.map_err(net)?;
         let msg = ClientChunk::Fork { handle: of.handle, to };
-        match conn.call(&msg, of.epoch.0, vec![], FORK_LIMIT).await.map_err(net)?.0 {
+        match conn.call(&msg, of.epoch.0, vec![], FORK_TIMEOUT).await.map_err(net)?.0 {
             ClientChunkReply::Forked { length } => Ok(length),
             ClientChunkReply::Refused(Refusal {
                 code: Code::StaleEpoch | Code::NotPrimary | Code::Reconfiguring,
@@ -195,7 +195,7 @@ impl ChunkIo {
     }
 }
 
-pub(super) fn state_in(answer: ClientChunkReply, store: StoreId) -> Attempt<ReplicaView> {
+pub(super) fn parse_stat_reply(answer: ClientChunkReply, store: StoreId) -> Attempt<ReplicaView> {
     match answer {
         ClientChunkReply::Stat { length, epoch, committed, applied, .. } => {
             Ok(ReplicaView { store, length, epoch, committed, applied })

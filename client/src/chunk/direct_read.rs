@@ -33,33 +33,33 @@ use tokio::sync::oneshot;
 const LOCATED_RANGES_MAX: usize = 4096;
 /// Number of open segments of a store. Beyond it, all are closed, and opened again when they are read.
 const SEGMENTS_MAX: usize = 1024;
-/// Maximum size of `LocalStores::marks`, which is cleared on overflow.
-const MARKS_MAX: usize = 8192;
+/// Maximum size of `LocalStores::locate_states`, which is cleared on overflow.
+const LOCATE_STATES_MAX: usize = 8192;
 /// Pauses before the next attempt to connect locally: to a store that is not on this host, and to a store
 /// whose connection broke.
-const AWAY: Duration = Duration::from_secs(5);
-const BROKEN: Duration = Duration::from_millis(200);
+const REMOTE_STORE_PAUSE: Duration = Duration::from_secs(5);
+const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
 /// Bounds of the backoff after a store could not locate a range. Small writes stay in the store's log for a
 /// long time, and data in the log cannot be located.
-const NOT_NOW: Duration = Duration::from_millis(20);
-const NOT_NOW_MAX: Duration = Duration::from_secs(2);
+const LOCATE_BACKOFF_MIN: Duration = Duration::from_millis(20);
+const LOCATE_BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// A read of at least this many bytes requests its disk location from a local store at once. Smaller reads do
 /// so only when the range is read a second time.
 pub const LARGE_BYTES: usize = 64 * 1024;
 /// Time limit for an answer over the socket.
-const ANSWER_LIMIT: Duration = Duration::from_millis(500);
+const REPLY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Number of lock stripes for `Locate` requests, and so roughly their maximum concurrency.
-const TURNS: usize = 64;
+const LOCATE_LOCKS: usize = 64;
 
 const BLOCK: u32 = BLOCK_BYTES as u32;
 
 /// Everything that the client knows of stores on this host.
 pub(crate) struct LocalStores {
-    stores: Mutex<HashMap<StoreId, Neighbour>>,
+    stores: Mutex<HashMap<StoreId, Locality>>,
     located: RwLock<LocatedRanges>,
-    marks: Mutex<HashMap<(ChunkHandle, u32), Mark>>,
-    turns: [tokio::sync::Mutex<()>; TURNS],
+    locate_states: Mutex<HashMap<(ChunkHandle, u32), LocateState>>,
+    locate_locks: [tokio::sync::Mutex<()>; LOCATE_LOCKS],
     bytes: AtomicU64,
 }
 
@@ -68,17 +68,17 @@ impl Default for LocalStores {
         LocalStores {
             stores: Mutex::default(),
             located: RwLock::default(),
-            marks: Mutex::default(),
-            turns: std::array::from_fn(|_| tokio::sync::Mutex::default()),
+            locate_states: Mutex::default(),
+            locate_locks: std::array::from_fn(|_| tokio::sync::Mutex::default()),
             bytes: AtomicU64::new(0),
         }
     }
 }
 
-enum Neighbour {
+enum Locality {
     /// The store is on another host, or its connection broke. No new attempt is made before this time.
-    Away(Instant),
-    Here(Arc<LocalStore>),
+    RemoteUntil(Instant),
+    Local(Arc<LocalStore>),
 }
 
 /// A store on this host.
@@ -89,10 +89,10 @@ pub(crate) struct LocalStore {
     ticket: Option<FileTicket>,
     validity_table: File,
     /// Connection to the store's process, which closes it when it ends. No data ever arrives.
-    life: UnixStream,
+    liveness_socket: UnixStream,
     segments: RwLock<HashMap<u32, Arc<File>>>,
     /// Dropping this sender ends the task that watches the store's process.
-    _held: oneshot::Sender<()>,
+    _stop_watcher: oneshot::Sender<()>,
 }
 
 #[derive(Default)]
@@ -112,11 +112,11 @@ pub(crate) struct LocatedRange {
     pub places: Vec<SegmentRange>,
 }
 
-enum Mark {
+enum LocateState {
     /// The range was read once.
-    Once,
+    ReadOnce,
     /// The store could not locate the range. Holds the time of the next attempt, and the current backoff.
-    Until(Instant, Duration),
+    BackingOff(Instant, Duration),
 }
 
 /// The result of a direct read.
@@ -141,24 +141,24 @@ pub enum Uncached {
 }
 
 /// Why data on this host was not read.
-enum Missed {
+enum DirectReadError {
     /// The data is not in the page cache, or its file is not open.
-    Waits,
+    WouldBlock,
     /// The data does not match its checksums, or its file cannot be read.
-    Bad,
+    Unreadable,
 }
 
 /// Fills the whole buffer.
-fn read_file(file: &File, out: &mut [u8], at: u64, uncached: Uncached) -> Result<(), Missed> {
+fn read_file(file: &File, out: &mut [u8], at: u64, uncached: Uncached) -> Result<(), DirectReadError> {
     match uncached {
-        Uncached::Wait => file.read_exact_at(out, at).map_err(|_| Missed::Bad),
+        Uncached::Wait => file.read_exact_at(out, at).map_err(|_| DirectReadError::Unreadable),
         // A partial read, or one that the system cannot do without waiting, is left to a thread that may
         // wait.
         Uncached::Leave => {
             let len = out.len();
             match preadv2(file, &mut [IoSliceMut::new(out)], at, ReadWriteFlags::NOWAIT) {
                 Ok(read) if read == len => Ok(()),
-                _ => Err(Missed::Waits),
+                _ => Err(DirectReadError::WouldBlock),
             }
         }
     }
@@ -171,7 +171,7 @@ fn connect(cluster: ClusterId, store: StoreId) -> io::Result<UnixStream> {
 
 /// Requests a file descriptor. The connection stays open. In a cluster with certificates, both sides show their
 /// half of the ticket.
-fn ask(
+fn request_descriptor(
     cluster: ClusterId,
     store: StoreId,
     wanted: FileRequest,
@@ -180,7 +180,7 @@ fn ask(
     let mut stream = connect(cluster, store)?;
     // Any user can listen under an abstract name. Only a listener of root or of our own user is trusted.
     common_net::local_socket::check_user(&stream)?;
-    stream.set_read_timeout(Some(ANSWER_LIMIT))?;
+    stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
     let namespace = common_net::time_namespace();
     let (request, expected) = match ticket {
         None => (wanted.encode().to_vec(), wanted.answer(namespace).to_vec()),
@@ -209,27 +209,31 @@ impl LocalStore {
         id: StoreId,
         ticket: Option<FileTicket>,
     ) -> io::Result<(LocalStore, oneshot::Receiver<()>)> {
-        let (validity_table, life) = ask(cluster, id, FileRequest::ValidityTable, ticket)?;
-        life.set_nonblocking(true)?;
-        let (_held, dropped) = oneshot::channel();
+        let (validity_table, liveness_socket) =
+            request_descriptor(cluster, id, FileRequest::ValidityTable, ticket)?;
+        liveness_socket.set_nonblocking(true)?;
+        let (_stop_watcher, dropped) = oneshot::channel();
         let segments = RwLock::default();
-        Ok((LocalStore { id, cluster, ticket, validity_table, life, segments, _held }, dropped))
+        Ok((
+            LocalStore { id, cluster, ticket, validity_table, liveness_socket, segments, _stop_watcher },
+            dropped,
+        ))
     }
 
     fn is_alive(&self) -> bool {
-        matches!((&self.life).read(&mut [0]), Err(e) if e.kind() == io::ErrorKind::WouldBlock)
+        matches!((&self.liveness_socket).read(&mut [0]), Err(e) if e.kind() == io::ErrorKind::WouldBlock)
     }
 
     /// The file of a segment. If it is not open yet, the store is asked for it, which may take time.
-    fn segment(&self, number: u32, uncached: Uncached) -> Result<Arc<File>, Missed> {
+    fn segment(&self, number: u32, uncached: Uncached) -> Result<Arc<File>, DirectReadError> {
         if let Some(file) = self.segments.read().expect("never poisoned").get(&number) {
             return Ok(file.clone());
         }
         if uncached == Uncached::Leave {
-            return Err(Missed::Waits);
+            return Err(DirectReadError::WouldBlock);
         }
-        let asked = ask(self.cluster, self.id, FileRequest::Segment(number), self.ticket);
-        let file = Arc::new(asked.map_err(|_| Missed::Bad)?.0);
+        let asked = request_descriptor(self.cluster, self.id, FileRequest::Segment(number), self.ticket);
+        let file = Arc::new(asked.map_err(|_| DirectReadError::Unreadable)?.0);
         let mut segments = self.segments.write().expect("never poisoned");
         if segments.len() >= SEGMENTS_MAX {
             segments.clear();
@@ -264,27 +268,27 @@ impl LocatedRange {
     }
 
     /// Reads a part of this range.
-    fn read(&self, from: u32, out: &mut [u8], uncached: Uncached) -> Result<(), Missed> {
+    fn read(&self, from: u32, out: &mut [u8], uncached: Uncached) -> Result<(), DirectReadError> {
         let (mut at, end) = (from, from + out.len() as u32);
         let first = self.places.partition_point(|p| p.offset + p.len <= from);
         for place in self.places[first..].iter().take_while(|p| p.offset < end) {
             let (start, stop) = (place.offset.max(from), (place.offset + place.len).min(end));
             out[(at - from) as usize..(start - from) as usize].fill(0);
             let part = &mut out[(start - from) as usize..(stop - from) as usize];
-            self.read_place(place, start, part, uncached)?;
+            self.read_segment_range(place, start, part, uncached)?;
             at = stop;
         }
         out[(at - from) as usize..].fill(0);
         Ok(())
     }
 
-    fn read_place(
+    fn read_segment_range(
         &self,
         place: &SegmentRange,
         from: u32,
         out: &mut [u8],
         uncached: Uncached,
-    ) -> Result<(), Missed> {
+    ) -> Result<(), DirectReadError> {
         let within = place.skip + (from - place.offset);
         let end = within + out.len() as u32;
         // Only whole checksum blocks can be verified.
@@ -295,7 +299,7 @@ impl LocatedRange {
         let at = u64::from(place.block) * u64::from(BLOCK) + u64::from(start);
         let read = |out: &mut [u8]| {
             read_file(&file, out, at, uncached)?;
-            first_mismatch(out, crcs).map_or(Ok(()), |_| Err(Missed::Bad))
+            first_mismatch(out, crcs).map_or(Ok(()), |_| Err(DirectReadError::Unreadable))
         };
         if (start, stop) == (within, end) {
             return read(out);
@@ -316,9 +320,9 @@ impl LocalStores {
                 (u64::from(LOCATED_BYTES_MAX) - at % u64::from(LOCATED_BYTES_MAX)).min(rest.len() as u64);
             let (part, later) = rest.split_at_mut(len as usize);
             let Ok(from) = u32::try_from(at) else { return LocalRead::Not };
-            let Some(window) = self.window(handle, from, part.len()) else { return LocalRead::Not };
+            let Some(window) = self.located_range(handle, from, part.len()) else { return LocalRead::Not };
             let read = window.read(from, part, uncached);
-            if matches!(read, Err(Missed::Waits)) {
+            if matches!(read, Err(DirectReadError::WouldBlock)) {
                 return LocalRead::Waits;
             }
             if !window.store.is_valid(&window) {
@@ -326,14 +330,14 @@ impl LocalStores {
                 return LocalRead::Not;
             }
             if !window.store.is_alive() {
-                self.broken(&window.store);
+                self.disconnect(&window.store);
                 return LocalRead::Not;
             }
             if read.is_err() {
                 // The data is corrupt, or the segment cannot be opened. A read over the network lets the
                 // store notice and repair it.
                 self.forget(&window);
-                self.not_now(handle, from);
+                self.back_off(handle, from);
                 return LocalRead::Not;
             }
             (at, rest) = (at + len, later);
@@ -348,21 +352,21 @@ impl LocalStores {
     }
 
     /// Whether the disk location of a range is known. The read may cross a boundary between two located ranges.
-    pub fn knows(&self, handle: ChunkHandle, offset: u64, len: usize) -> bool {
+    pub fn is_located(&self, handle: ChunkHandle, offset: u64, len: usize) -> bool {
         let Ok(from) = u32::try_from(offset) else { return false };
         let here = (LOCATED_BYTES_MAX - from % LOCATED_BYTES_MAX).min(len as u32) as usize;
         let later = len - here;
-        self.window(handle, from, here).is_some()
-            && (later == 0 || self.knows(handle, offset + here as u64, later))
+        self.located_range(handle, from, here).is_some()
+            && (later == 0 || self.is_located(handle, offset + here as u64, later))
     }
 
     /// The lock that lets only one task request the disk location of this range, while other tasks wait for
     /// the result.
-    pub fn turn(&self, handle: ChunkHandle, from: u32) -> &tokio::sync::Mutex<()> {
-        &self.turns[(handle.0 as usize + (from / LOCATED_BYTES_MAX) as usize) % TURNS]
+    pub fn locate_lock(&self, handle: ChunkHandle, from: u32) -> &tokio::sync::Mutex<()> {
+        &self.locate_locks[(handle.0 as usize + (from / LOCATED_BYTES_MAX) as usize) % LOCATE_LOCKS]
     }
 
-    fn window(&self, handle: ChunkHandle, from: u32, len: usize) -> Option<Arc<LocatedRange>> {
+    fn located_range(&self, handle: ChunkHandle, from: u32, len: usize) -> Option<Arc<LocatedRange>> {
         let windows = self.located.read().expect("never poisoned");
         let (_, window) = windows.by_start.range((handle, 0)..=(handle, from)).next_back()?;
         window.covers(from, len).then(|| window.clone())
@@ -370,36 +374,36 @@ impl LocalStores {
 
     /// The offset for a `Locate` request that covers this read, or `None` if no such request should be sent
     /// now.
-    pub fn wants(&self, handle: ChunkHandle, offset: u64, len: usize) -> Option<u32> {
+    pub fn offset_to_locate(&self, handle: ChunkHandle, offset: u64, len: usize) -> Option<u32> {
         let from = u32::try_from(offset).ok()?;
         let begin = from - from % LOCATED_BYTES_MAX;
-        let mut marks = self.marks.lock().expect("never poisoned");
-        if marks.len() >= MARKS_MAX {
-            marks.clear();
+        let mut locate_states = self.locate_states.lock().expect("never poisoned");
+        if locate_states.len() >= LOCATE_STATES_MAX {
+            locate_states.clear();
         }
-        match marks.get(&(handle, begin)) {
-            Some(Mark::Until(time, _)) if Instant::now() < *time => return None,
+        match locate_states.get(&(handle, begin)) {
+            Some(LocateState::BackingOff(time, _)) if Instant::now() < *time => return None,
             None if len < LARGE_BYTES => {
-                marks.insert((handle, begin), Mark::Once);
+                locate_states.insert((handle, begin), LocateState::ReadOnce);
                 return None;
             }
             _ => {}
         }
-        drop(marks);
+        drop(locate_states);
         // The range that the store located last ends before this read.
         let known = self.located.read().expect("never poisoned").by_start.contains_key(&(handle, begin));
         Some(if known { from - from % LARGE_BYTES as u32 } else { begin })
     }
 
     /// Records that the store cannot locate a range at the moment.
-    pub fn not_now(&self, handle: ChunkHandle, from: u32) {
+    pub fn back_off(&self, handle: ChunkHandle, from: u32) {
         let range = (handle, from - from % LOCATED_BYTES_MAX);
-        let mut marks = self.marks.lock().expect("never poisoned");
-        let pause = match marks.get(&range) {
-            Some(Mark::Until(_, pause)) => (*pause * 2).min(NOT_NOW_MAX),
-            _ => NOT_NOW,
+        let mut locate_states = self.locate_states.lock().expect("never poisoned");
+        let pause = match locate_states.get(&range) {
+            Some(LocateState::BackingOff(_, pause)) => (*pause * 2).min(LOCATE_BACKOFF_MAX),
+            _ => LOCATE_BACKOFF_MIN,
         };
-        marks.insert(range, Mark::Until(Instant::now() + pause, pause));
+        locate_states.insert(range, LocateState::BackingOff(Instant::now() + pause, pause));
     }
 
     /// Caches a disk location that a store has reported.
@@ -418,7 +422,7 @@ impl LocalStores {
         drop(windows);
         // The store may have died since it answered, and the task that watches it may have ended.
         if !store.is_alive() {
-            self.broken(&store);
+            self.disconnect(&store);
         }
     }
 
@@ -433,13 +437,13 @@ impl LocalStores {
         drop(windows);
         let begin = window.from - window.from % LOCATED_BYTES_MAX;
         // The chunk may change all the time, so the next read goes over the network.
-        self.marks.lock().expect("never poisoned").remove(&(window.handle, begin));
+        self.locate_states.lock().expect("never poisoned").remove(&(window.handle, begin));
     }
 
-    fn broken(&self, store: &Arc<LocalStore>) {
+    fn disconnect(&self, store: &Arc<LocalStore>) {
         let mut stores = self.stores.lock().expect("never poisoned");
-        if matches!(stores.get(&store.id), Some(Neighbour::Here(known)) if Arc::ptr_eq(known, store)) {
-            stores.insert(store.id, Neighbour::Away(Instant::now() + BROKEN));
+        if matches!(stores.get(&store.id), Some(Locality::Local(known)) if Arc::ptr_eq(known, store)) {
+            stores.insert(store.id, Locality::RemoteUntil(Instant::now() + RECONNECT_PAUSE));
         }
         drop(stores);
         let mut windows = self.located.write().expect("never poisoned");
@@ -447,15 +451,14 @@ impl LocalStores {
     }
 
     /// Whether none of these stores is on this host, as far as the client knows.
-    pub fn are_away(&self, order: &[StoreId]) -> bool {
+    pub fn are_all_remote(&self, order: &[StoreId]) -> bool {
         let stores = self.stores.lock().expect("never poisoned");
-        let away =
-            |store| matches!(stores.get(store), Some(Neighbour::Away(until)) if Instant::now() < *until);
+        let away = |store| matches!(stores.get(store), Some(Locality::RemoteUntil(until)) if Instant::now() < *until);
         order.iter().all(away)
     }
 
     /// The first of these stores that is on this host. May block, and needs a tokio runtime.
-    pub fn neighbour(
+    pub fn first_local_store(
         self: &Arc<LocalStores>,
         cluster: ClusterId,
         order: &[StoreId],
@@ -465,16 +468,16 @@ impl LocalStores {
 
     /// The first of these stores that seems to be on this host. In a cluster with certificates, the client must
     /// get a ticket from it before `store` can connect.
-    pub fn listener(&self, cluster: ClusterId, order: &[StoreId]) -> Option<StoreId> {
+    pub fn first_listening(&self, cluster: ClusterId, order: &[StoreId]) -> Option<StoreId> {
         let listens = |store: &&StoreId| {
-            if self.are_away(&[**store]) {
+            if self.are_all_remote(&[**store]) {
                 return false;
             }
             let is_known =
-                matches!(self.stores.lock().expect("never poisoned").get(*store), Some(Neighbour::Here(_)));
+                matches!(self.stores.lock().expect("never poisoned").get(*store), Some(Locality::Local(_)));
             let listens = is_known || connect(cluster, **store).is_ok();
             if !listens {
-                self.is_away(**store);
+                self.mark_remote(**store);
             }
             listens
         };
@@ -482,8 +485,8 @@ impl LocalStores {
     }
 
     /// Records that a store is not on this host.
-    pub fn is_away(&self, store: StoreId) {
-        let away = Neighbour::Away(Instant::now() + AWAY);
+    pub fn mark_remote(&self, store: StoreId) {
+        let away = Locality::RemoteUntil(Instant::now() + REMOTE_STORE_PAUSE);
         self.stores.lock().expect("never poisoned").insert(store, away);
     }
 
@@ -498,16 +501,16 @@ impl LocalStores {
         {
             let mut stores = stores();
             match stores.get(&id) {
-                Some(Neighbour::Here(store)) => return Some(store.clone()),
-                Some(Neighbour::Away(until)) if Instant::now() < *until => return None,
+                Some(Locality::Local(store)) => return Some(store.clone()),
+                Some(Locality::RemoteUntil(until)) if Instant::now() < *until => return None,
                 // A store that hangs answers late. Meanwhile, other threads must not wait for it as well.
-                _ => drop(stores.insert(id, Neighbour::Away(Instant::now() + AWAY))),
+                _ => drop(stores.insert(id, Locality::RemoteUntil(Instant::now() + REMOTE_STORE_PAUSE))),
             }
         }
         match LocalStore::connect(cluster, id, ticket) {
             Ok((store, dropped)) => {
                 let store = Arc::new(store);
-                stores().insert(id, Neighbour::Here(store.clone()));
+                stores().insert(id, Locality::Local(store.clone()));
                 self.watch(&store, dropped);
                 Some(store)
             }
@@ -521,14 +524,14 @@ impl LocalStores {
     /// Closes a store's files when its process ends, even if nothing reads them any more. Its disk may be
     /// unmounted then.
     fn watch(self: &Arc<LocalStores>, store: &Arc<LocalStore>, dropped: oneshot::Receiver<()>) {
-        let life = store.life.try_clone().and_then(tokio::net::UnixStream::from_std);
+        let liveness_socket = store.liveness_socket.try_clone().and_then(tokio::net::UnixStream::from_std);
         let (local, store) = (Arc::downgrade(self), Arc::downgrade(store));
         tokio::spawn(async move {
             let ends = async {
                 // No data ever arrives. Without a descriptor to watch, the next read notices the end of the
                 // process.
-                match life {
-                    Ok(life) => drop(life.readable().await),
+                match liveness_socket {
+                    Ok(liveness_socket) => drop(liveness_socket.readable().await),
                     Err(error) => {
                         tracing::warn!(%error, "files of a store on this machine may stay open when it ends");
                         std::future::pending().await
@@ -540,7 +543,7 @@ impl LocalStores {
                 _ = dropped => return,
             }
             if let (Some(local), Some(store)) = (local.upgrade(), store.upgrade()) {
-                local.broken(&store);
+                local.disconnect(&store);
             }
         });
     }
@@ -564,17 +567,17 @@ mod tests {
         let open = || File::open(&path).expect("it is there");
         let (board, segment) = (open(), open());
         std::fs::remove_file(&path).expect("it is there");
-        let (life, server) = UnixStream::pair().expect("there are descriptors");
+        let (liveness_socket, server) = UnixStream::pair().expect("there are descriptors");
         let (id, cluster) = (StoreId(1), ClusterId(std::process::id().into()));
-        let (_held, _) = oneshot::channel();
+        let (_stop_watcher, _) = oneshot::channel();
         let store = Arc::new(LocalStore {
             id,
             cluster,
             ticket: None,
             validity_table: board,
-            life,
+            liveness_socket,
             segments: RwLock::default(),
-            _held,
+            _stop_watcher,
         });
         let (handle, session, places) = (ChunkHandle(1), SessionId(1), vec![place]);
         (
@@ -589,8 +592,11 @@ mod tests {
     fn only_a_thread_that_may_wait_asks_the_store_for_a_file() {
         let (window, segment, _server) = one_block(0, 1);
         let mut out = [0; BLOCK_BYTES];
-        assert!(matches!(window.read(0, &mut out, Uncached::Leave), Err(Missed::Waits)));
-        assert!(matches!(window.read(0, &mut out, Uncached::Wait), Err(Missed::Bad)), "nobody listens");
+        assert!(matches!(window.read(0, &mut out, Uncached::Leave), Err(DirectReadError::WouldBlock)));
+        assert!(
+            matches!(window.read(0, &mut out, Uncached::Wait), Err(DirectReadError::Unreadable)),
+            "nobody listens"
+        );
         window.store.segments.write().expect("never poisoned").insert(3, Arc::new(segment));
         assert!(window.read(0, &mut out, Uncached::Wait).is_ok() && out == [7; BLOCK_BYTES]);
     }
@@ -599,8 +605,11 @@ mod tests {
     fn a_range_that_cannot_be_located_is_asked_for_ever_more_seldom() {
         let local = LocalStores::default();
         let pause = || {
-            local.not_now(ChunkHandle(1), BLOCK);
-            let Mark::Until(_, pause) = local.marks.lock().unwrap()[&(ChunkHandle(1), 0)] else { panic!() };
+            local.back_off(ChunkHandle(1), BLOCK);
+            let LocateState::BackingOff(_, pause) = local.locate_states.lock().unwrap()[&(ChunkHandle(1), 0)]
+            else {
+                panic!()
+            };
             pause.as_millis()
         };
         assert_eq!([(); 9].map(|()| pause()), [20, 40, 80, 160, 320, 640, 1280, 2000, 2000]);
@@ -638,8 +647,8 @@ mod tests {
             loop {
                 fadvise(&file, 0, None, Advice::DontNeed).expect("it may be forgotten");
                 match read(Uncached::Leave) {
-                    Err(Missed::Waits) => break,
-                    Err(Missed::Bad) => panic!("it can be read"),
+                    Err(DirectReadError::WouldBlock) => break,
+                    Err(DirectReadError::Unreadable) => panic!("it can be read"),
                     Ok(_) => assert!(Instant::now() < end, "it was read without waiting"),
                 }
             }
@@ -647,6 +656,6 @@ mod tests {
         assert!(read(Uncached::Wait).is_ok_and(|out| out == bytes));
         assert!(read(Uncached::Leave).is_ok_and(|out| out == bytes));
         let mut more = vec![0; bytes.len() + 1];
-        assert!(matches!(read_file(&file, &mut more, 0, Uncached::Wait), Err(Missed::Bad)));
+        assert!(matches!(read_file(&file, &mut more, 0, Uncached::Wait), Err(DirectReadError::Unreadable)));
     }
 }

@@ -2,8 +2,8 @@
 //! need not wait for a server twice.
 
 use super::ChunkIo;
-use crate::chunk::connections::{Class, is_far};
-use crate::chunk::control::{ReplicaView, state_in};
+use crate::chunk::connections::{TrafficClass, is_far};
+use crate::chunk::control::{ReplicaView, parse_stat_reply};
 use crate::chunk::read::verified;
 use bytes::Bytes;
 use common::wire::ChunkConfig;
@@ -15,15 +15,15 @@ use tokio::sync::oneshot;
 
 /// Prefetched data older than this is discarded: another program may have written since, and have signalled
 /// that to the reader.
-const FRESH: Duration = Duration::from_millis(10);
+const DATA_AGE_MAX: Duration = Duration::from_millis(10);
 /// Timeout for the prefetched data. Afterwards the caller falls back to a normal read, which can use other
 /// replicas.
-const WAIT: Duration = Duration::from_millis(10);
+const DATA_TIMEOUT: Duration = Duration::from_millis(10);
 /// Timeout for the `Stat` on the bulk connection. Afterwards the caller repeats it on the control connection.
-const EARLY_LIMIT: Duration = Duration::from_millis(25);
+const STAT_TIMEOUT: Duration = Duration::from_millis(25);
 /// With more outstanding requests than this on the bulk connection, an early read would be too slow, and is
 /// skipped.
-const EARLY_WAITING_MAX: usize = 16;
+const QUEUE_DEPTH_MAX: usize = 16;
 
 /// The request for the first bytes of a file.
 pub struct EarlyRead {
@@ -45,15 +45,16 @@ impl ChunkIo {
     ) -> BoxFuture<'a, Option<(ReplicaView, EarlyRead)>> {
         Box::pin(async move {
             let (store, handle, began) = (config.primary, config.handle, Instant::now());
-            if self.conns.waiting(store, Class::Bulk) > EARLY_WAITING_MAX {
+            if self.conns.waiting(store, TrafficClass::Bulk) > QUEUE_DEPTH_MAX {
                 return None;
             }
             // From a distant store, the bytes would be too old when they arrive, and would be requested again.
-            let conn = self.conn(store, Class::Bulk).await.ok().filter(|conn| !is_far(conn.round_trip()))?;
+            let conn =
+                self.conn(store, TrafficClass::Bulk).await.ok().filter(|conn| !is_far(conn.round_trip()))?;
             let send = async |msg| self.send_to_store(&conn, config, store, msg, vec![], None).await.ok();
             let asked = send(ClientChunk::Stat { handle }).await?;
             let read = send(ClientChunk::Read { handle, offset: 0, len, stale: false }).await?;
-            let seen = state_in(conn.answer(asked, EARLY_LIMIT).await.ok()?.0, store).ok()?;
+            let seen = parse_stat_reply(conn.answer(asked, STAT_TIMEOUT).await.ok()?.0, store).ok()?;
             self.masters.counts().add_read(seen.length.min(len.into()));
             Some((seen, EarlyRead { conn, answer: read, len, asked: began }))
         })
@@ -63,21 +64,21 @@ impl ChunkIo {
 impl EarlyRead {
     /// The first `len` bytes, or less if the file is shorter. `None` if they have to be requested again.
     pub async fn bytes(self, len: u32) -> Option<Vec<Bytes>> {
-        if self.asked.elapsed() > FRESH {
+        if self.asked.elapsed() > DATA_AGE_MAX {
             return None;
         }
-        let (reply, frame) = self.conn.answer(self.answer, WAIT).await.ok()?;
+        let (reply, frame) = self.conn.answer(self.answer, DATA_TIMEOUT).await.ok()?;
         let ClientChunkReply::Data { pieces } = reply else { return None };
         let parts = verified(&pieces, frame.payload, self.len)?;
         let found: usize = parts.iter().map(Bytes::len).sum();
         // If fewer bytes were prefetched than the caller wants, the short result would look like the end of
         // the file.
         let is_enough = found >= len as usize || found < self.len as usize;
-        is_enough.then(|| first(parts, len as usize))
+        is_enough.then(|| truncate_parts(parts, len as usize))
     }
 }
 
-fn first(mut parts: Vec<Bytes>, mut len: usize) -> Vec<Bytes> {
+fn truncate_parts(mut parts: Vec<Bytes>, mut len: usize) -> Vec<Bytes> {
     for part in &mut parts {
         part.truncate(len);
         len -= part.len();

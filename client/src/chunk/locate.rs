@@ -2,12 +2,12 @@
 //! `direct_read` remembers the answers and reads the files.
 
 use super::ChunkIo;
-use crate::chunk::connections::Class;
-use crate::chunk::control::STAT_LIMIT;
+use crate::chunk::connections::TrafficClass;
+use crate::chunk::control::STAT_TIMEOUT;
 use crate::chunk::direct_read::{LocalRead, LocatedRange, Uncached};
 use bytes::Bytes;
 use client_core::Layout;
-use client_core::replica_choice::in_turn;
+use client_core::replica_choice::round_robin;
 use common::limits::LOCATED_BYTES_MAX;
 use common::wire::ChunkConfig;
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
@@ -25,7 +25,7 @@ impl ChunkIo {
         out: &mut [u8],
         uncached: Uncached,
     ) -> LocalRead {
-        if layout.snapshot() != 0 || !self.reads_here() {
+        if layout.snapshot() != 0 || !self.may_read_directly() {
             return LocalRead::Not;
         }
         let (len, mut rest) = (out.len(), out);
@@ -45,8 +45,8 @@ impl ChunkIo {
 
     /// Whether a range of a file can be read from local disks. Requests missing disk locations from the
     /// stores.
-    pub async fn are_placed(self: &Arc<Self>, layout: &Layout, offset: u64, len: u64) -> bool {
-        if layout.snapshot() != 0 || !self.reads_here() {
+    pub async fn locate_file_range(self: &Arc<Self>, layout: &Layout, offset: u64, len: u64) -> bool {
+        if layout.snapshot() != 0 || !self.may_read_directly() {
             return false;
         }
         for span in layout.spans(offset, len, u64::MAX) {
@@ -55,7 +55,7 @@ impl ChunkIo {
                 continue;
             }
             let order = self.local_order(config, span.offset, 0);
-            if !self.is_placed(config, &order, span.offset, span.len as u32).await {
+            if !self.locate_chunk_range(config, &order, span.offset, span.len as u32).await {
                 return false;
             }
         }
@@ -64,19 +64,19 @@ impl ChunkIo {
 
     /// Whether the client may read from the disks of stores on this host. Their files contain the data of all clients, so
     /// stores refuse that to a client that is limited to a directory.
-    pub(super) fn reads_here(&self) -> bool {
+    pub(super) fn may_read_directly(&self) -> bool {
         self.config.reads_here && !self.masters.capabilities().are_needed()
     }
 
     /// The order for direct reads on this host. It stays the same within a range that a store locates.
     pub(super) fn local_order(&self, config: &ChunkConfig, offset: u64, tries: usize) -> Vec<StoreId> {
-        let order = in_turn(config.handle, &config.members, offset, LOCATED_BYTES_MAX.into(), tries);
+        let order = round_robin(config.handle, &config.members, offset, LOCATED_BYTES_MAX.into(), tries);
         self.own_rack_first(order)
     }
 
     /// Whether the client knows where a range is on the disk of a store on this host. If there is such a
     /// store, the client asks it.
-    async fn is_placed(
+    async fn locate_chunk_range(
         self: &Arc<Self>,
         config: &ChunkConfig,
         order: &[StoreId],
@@ -84,27 +84,27 @@ impl ChunkIo {
         len: u32,
     ) -> bool {
         let (handle, local, len) = (config.handle, &self.local, len as usize);
-        if local.knows(handle, offset, len) {
+        if local.is_located(handle, offset, len) {
             return true;
         }
         // Stores do not locate strips.
-        if config.code().is_some() || local.are_away(order) {
+        if config.code().is_some() || local.are_all_remote(order) {
             return false;
         }
-        let Some(from) = local.wants(handle, offset, len) else { return false };
+        let Some(from) = local.offset_to_locate(handle, offset, len) else { return false };
         // One task locates a range while other tasks wait for its lock. So spawn that task: a stream whose
         // reader pauses would otherwise keep the lock.
         let (io, config, order) = (self.clone(), config.clone(), order.to_vec());
         let asked = tokio::spawn(async move {
             let local = &io.local;
-            let _turn = local.turn(handle, from).lock().await;
-            if !local.knows(handle, offset, len)
-                && let Some(from) = local.wants(handle, offset, len)
+            let _turn = local.locate_lock(handle, from).lock().await;
+            if !local.is_located(handle, offset, len)
+                && let Some(from) = local.offset_to_locate(handle, offset, len)
             {
                 io.locate(&config, &order, from).await;
             }
         });
-        asked.await.is_ok() && local.knows(handle, offset, len)
+        asked.await.is_ok() && local.is_located(handle, offset, len)
     }
 
     /// Reads a range from the disk of a store on this host; `None` if that is not possible for the whole
@@ -116,7 +116,7 @@ impl ChunkIo {
         offset: u64,
         len: u32,
     ) -> Option<Bytes> {
-        if !self.is_placed(config, order, offset, len).await {
+        if !self.locate_chunk_range(config, order, offset, len).await {
             return None;
         }
         let (handle, local) = (config.handle, self.local.clone());
@@ -132,25 +132,25 @@ impl ChunkIo {
     /// Asks the first of these stores that is on this host where a range is, beginning at `from`, and
     /// remembers the answer.
     async fn locate(&self, config: &ChunkConfig, order: &[StoreId], from: u32) {
-        let told = async {
+        let located = async {
             let (handle, cluster, order) = (config.handle, self.masters.cluster(), order.to_vec());
             let local = self.local.clone();
             let is_secured = self.config.credentials.get().is_some();
             // Connecting to the store's local socket may block.
             let search = move || match is_secured {
-                true => Some((local.listener(cluster, &order)?, None)),
-                false => local.neighbour(cluster, &order).map(|store| (store.id, Some(store))),
+                true => Some((local.first_listening(cluster, &order)?, None)),
+                false => local.first_local_store(cluster, &order).map(|store| (store.id, Some(store))),
             };
             let (id, store) = tokio::task::spawn_blocking(search).await.ok()??;
-            let conn = self.conn(id, Class::Control).await.ok()?;
+            let conn = self.conn(id, TrafficClass::Control).await.ok()?;
             if is_secured && !conn.is_near() {
                 // The store is remote, so some other process listens under its local socket name.
-                self.local.is_away(id);
+                self.local.mark_remote(id);
                 return None;
             }
             let len = LOCATED_BYTES_MAX - from % LOCATED_BYTES_MAX;
             let msg = ClientChunk::Locate { handle, offset: from.into(), len };
-            let (reply, frame) = conn.call(&msg, config.epoch.0, vec![], STAT_LIMIT).await.ok()?;
+            let (reply, frame) = conn.call(&msg, config.epoch.0, vec![], STAT_TIMEOUT).await.ok()?;
             let ClientChunkReply::Located { session, token, len, places } = reply else { return None };
             let store = match store {
                 Some(store) => store,
@@ -164,9 +164,9 @@ impl ChunkIo {
             let window = LocatedRange { store, handle, session, token, from, len, places };
             window.is_sound().then_some(window)
         };
-        match told.await {
+        match located.await {
             Some(window) => self.local.add(window),
-            None => self.local.not_now(config.handle, from),
+            None => self.local.back_off(config.handle, from),
         }
     }
 

@@ -2,11 +2,11 @@
 //! answers first. All data is verified.
 
 use super::ChunkIo;
-use crate::chunk::connections::{Class, is_far};
+use crate::chunk::connections::{TrafficClass, is_far};
 use crate::support::backoff::Backoff;
 use crate::{Error, Result};
 use bytes::Bytes;
-use client_core::replica_choice::{first_asked, in_turn};
+use client_core::replica_choice::{preferred_index, round_robin};
 use client_core::{ChunkRange, InFlightLimit, Layout, strip_choice};
 use common::limits::{INLINE_BYTES_MAX, PIECE_BYTES_MAX};
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
@@ -21,7 +21,8 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// Time limits for one attempt of a read: without any progress, and in all.
-const READ: Patience = Patience { quiet: Duration::from_millis(1000), most: Duration::from_secs(10) };
+const READ_TIMEOUTS: Patience =
+    Patience { quiet: Duration::from_millis(1000), most: Duration::from_secs(10) };
 /// A read of more than this many bytes can take long on a shared link. As long as data arrives from the first
 /// replica, the client asks no other one before `SLOW_READ` has passed, since that would only make the links
 /// busier.
@@ -85,7 +86,7 @@ impl ChunkIo {
                 in_flight.push_back(read(span));
             }
             let (took, parts) = in_flight.next().await?;
-            window.done(took.as_millis() as u64);
+            window.record_latency(took.as_millis() as u64);
             Some((parts, (read, rest, in_flight, window)))
         })
     }
@@ -124,7 +125,7 @@ impl ChunkIo {
             let mut backoff = Backoff::until(deadline);
             let mut tries = 0;
             loop {
-                if self.reads_here() && snapshot == 0 {
+                if self.may_read_directly() && snapshot == 0 {
                     let order = self.local_order(&config, offset, tries);
                     if let Some(data) = self.read_directly(&config, &order, offset, len).await {
                         return Ok(vec![data]);
@@ -158,7 +159,7 @@ impl ChunkIo {
                 config.sealed = known.or(config.sealed);
                 // No replica has answered. The servers may have restarted with other addresses.
                 self.stores().await?;
-                order.iter().for_each(|store| self.conns.needs(self.masters.cluster(), *store));
+                order.iter().for_each(|store| self.conns.reconnect_soon(self.masters.cluster(), *store));
                 backoff.pause().await;
                 tries += 1;
             }
@@ -173,17 +174,17 @@ impl ChunkIo {
 
     /// The order in which stores are asked over the network.
     fn remote_order(&self, config: &ChunkConfig, offset: u64, len: u32, tries: usize) -> Vec<StoreId> {
-        let is_late = |store| self.conns.is_late(store, Class::Bulk, self.hedge_after(config));
+        let is_late = |store| self.conns.is_late(store, TrafficClass::Bulk, self.hedge_after(config));
         if let Some(order) = strip_choice::order(config, offset, len, tries, is_late) {
             return order;
         }
-        let order = in_turn(config.handle, &config.members, offset, PIECE_BYTES_MAX as u64, tries);
+        let order = round_robin(config.handle, &config.members, offset, PIECE_BYTES_MAX as u64, tries);
         let mut order = self.own_rack_first(order);
         let (conns, rack) = (&self.conns, &self.config.rack);
         let near = |store: &StoreId| conns.rack(*store).as_ref() == Some(rack);
         let as_near = order.iter().take_while(|store| rack.is_empty() || near(store) == near(&order[0]));
-        let waiting: Vec<usize> = as_near.map(|store| conns.waiting(*store, Class::Bulk)).collect();
-        if let Some(passed) = order.get_mut(..=first_asked(&waiting)) {
+        let waiting: Vec<usize> = as_near.map(|store| conns.waiting(*store, TrafficClass::Bulk)).collect();
+        if let Some(passed) = order.get_mut(..=preferred_index(&waiting)) {
             passed.rotate_right(1);
         }
         order
@@ -216,7 +217,7 @@ impl ChunkIo {
             match tokio::time::timeout(wait, in_flight.next()).await {
                 Ok(Some(Ok(data))) => {
                     let us = began.elapsed().as_micros() as u64;
-                    self.hedge.lock().expect("never poisoned").answered(us);
+                    self.hedge.lock().expect("never poisoned").record_latency(us);
                     return Ok(data);
                 }
                 Ok(Some(Err(failure))) => last.add(failure),
@@ -226,7 +227,7 @@ impl ChunkIo {
                     let quiet = round_trip.for_transfer(hedge_after);
                     let early = quiet.saturating_sub(asked_at.elapsed());
                     wait = if early.is_zero() { hedge_after } else { early };
-                    let comes = |store: &StoreId| self.conns.is_heard(*store, Class::Bulk, quiet);
+                    let comes = |store: &StoreId| self.conns.has_received(*store, TrafficClass::Bulk, quiet);
                     let may_be_slow =
                         is_far(round_trip) || len > LARGE_READ_BYTES && began.elapsed() < SLOW_READ;
                     if !early.is_zero() || may_be_slow && asked.is_some_and(comes) {
@@ -256,11 +257,11 @@ impl ChunkIo {
         len: u32,
     ) -> std::result::Result<Vec<Bytes>, ReadFailure> {
         let msg = ClientChunk::Read { handle: config.handle, offset, len, stale: false };
-        self.ask_for_data(config, store, msg, len).await
+        self.request_data(config, store, msg, len).await
     }
 
     /// Sends a request that is answered with at most `len` bytes of data.
-    pub async fn ask_for_data(
+    pub async fn request_data(
         &self,
         config: &ChunkConfig,
         store: StoreId,
@@ -268,9 +269,10 @@ impl ChunkIo {
         len: u32,
     ) -> std::result::Result<Vec<Bytes>, ReadFailure> {
         let failed = |error: NetError| ReadFailure::new(error);
-        let conn = self.conn(store, Class::Bulk).await.map_err(failed)?;
+        let conn = self.conn(store, TrafficClass::Bulk).await.map_err(failed)?;
         let answer = self.send_to_store(&conn, config, store, msg, vec![], None).await.map_err(failed)?;
-        let answer = conn.answer_patiently(answer, self.patience_on(&conn, READ), conn.receive_progress());
+        let answer =
+            conn.answer_patiently(answer, self.timeouts_for(&conn, READ_TIMEOUTS), conn.receive_progress());
         let (reply, frame) = answer.await.map_err(failed)?;
         match reply {
             ClientChunkReply::Data { pieces } => verified(&pieces, frame.payload, len)

@@ -156,14 +156,14 @@ async fn an_append_with_an_unknown_outcome_is_not_reported_as_refused() {
 async fn a_write_that_needs_a_capability_gets_it_from_the_masters() {
     let (client, fake) = start(&[Some(Code::NoCapability)], &[true]).await;
     fake.is_limited.store(true, Ordering::Relaxed);
-    assert!(client.inner.io.reads_here());
+    assert!(client.inner.io.may_read_directly());
     client
         .inner
         .io
         .write_chunk(&mut config(), None, Bytes::from_static(b"record"))
         .await
         .expect("it is written");
-    assert!(!client.inner.io.reads_here(), "the files of stores contain the data of all");
+    assert!(!client.inner.io.may_read_directly(), "the files of stores contain the data of all");
 }
 
 /// Such a write can be sent as a new one when the store is back.

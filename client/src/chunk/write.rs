@@ -1,7 +1,7 @@
 //! Writes to a chunk exactly once: sends the data along a chain of stores, and has the primary commit it.
 
 use super::{Attempt, ChunkIo, FailedAttempt};
-use crate::chunk::connections::Class;
+use crate::chunk::connections::TrafficClass;
 use crate::support::backoff::Backoff;
 use crate::support::boot_time::boot_time;
 use crate::support::in_flight::OpenRequest;
@@ -18,14 +18,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// Time limit for one attempt of a write. The primary may be waiting for a new configuration.
-pub(crate) const WRITE_LIMIT: Duration = Duration::from_millis(700);
+pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_millis(700);
 /// A transfer along the chain of stores fails if no fragment has passed the chain for this time, in
 /// milliseconds. If writes take long, the limit is longer.
-pub(crate) const PUSH_QUIET_MS: u64 = 700;
+pub(crate) const PUSH_STALL_MS: u64 = 700;
 /// Overall timeout for a transfer along the chain, even if it makes progress.
-const PUSH_MOST: Duration = Duration::from_secs(10);
+const PUSH_TIMEOUT: Duration = Duration::from_secs(10);
 /// From the third unanswered attempt of a write on, its time limit is doubled, at most this often. The network may be congested.
-const DOUBLED_MAX: u32 = 3;
+const TIMEOUT_DOUBLINGS_MAX: u32 = 3;
 
 /// The parts of a write that stay the same across retries.
 struct Write<'a> {
@@ -47,7 +47,7 @@ enum Numbering {
 }
 
 /// The refusal for a write that is not sent because the client has lost its locks.
-pub(crate) fn locks_are_lost() -> Refusal {
+pub(crate) fn locks_lost_refusal() -> Refusal {
     Refusal::new(Code::ClientEnded, "locks were lost before this was written")
 }
 
@@ -80,11 +80,11 @@ impl ChunkIo {
         offset: Option<u64>,
         data: Bytes,
     ) -> Result<u64> {
-        self.write_unless(&AtomicBool::new(false), config, offset, data).await
+        self.write_cancellable(&AtomicBool::new(false), config, offset, data).await
     }
 
     /// Like `write_chunk`, but sends nothing (more) after `cancel` was set.
-    pub async fn write_unless(
+    pub async fn write_cancellable(
         &self,
         cancel: &AtomicBool,
         config: &mut ChunkConfig,
@@ -156,7 +156,7 @@ impl ChunkIo {
         };
         loop {
             let mut sent = false;
-            let longer = 1 << silent.saturating_sub(1).min(DOUBLED_MAX);
+            let longer = 1 << silent.saturating_sub(1).min(TIMEOUT_DOUBLINGS_MAX);
             let tried = async {
                 if !pushed {
                     self.push_timed(write, config, &chain).await?;
@@ -164,16 +164,16 @@ impl ChunkIo {
                 }
                 self.run_before_sending();
                 if cancel.load(Ordering::Acquire) {
-                    let refusal = locks_are_lost();
+                    let refusal = locks_lost_refusal();
                     return Ok(if may_be_done { unknown(refusal.to_string()) } else { Err(refusal.into()) });
                 }
                 // Nothing is sent until the primary is reached, however long that takes.
-                self.conn(config.primary, Class::Control).await?;
+                self.conn(config.primary, TrafficClass::Control).await?;
                 if !attempts.begin(boot_time()) {
                     return Ok(unknown("the chunk may not remember it any more".into()));
                 }
                 sent = true;
-                self.commit(write, config, WRITE_LIMIT * longer).await
+                self.commit(write, config, WRITE_TIMEOUT * longer).await
             };
             let tried = tried.await;
             let refusal = match &tried {
@@ -258,13 +258,13 @@ impl ChunkIo {
 
     /// Sends data along the chain, and measures the time that it takes.
     async fn push_timed(&self, write: &Write<'_>, config: &ChunkConfig, chain: &[StoreId]) -> Attempt<()> {
-        let timeout = || self.pushing.lock().expect("never poisoned");
+        let timeout = || self.push_timeout.lock().expect("never poisoned");
         let (began, then) = (Instant::now(), *timeout());
-        let patience = Patience { quiet: Duration::from_millis(then.ms()), most: PUSH_MOST };
+        let patience = Patience { quiet: Duration::from_millis(then.ms()), most: PUSH_TIMEOUT };
         let pushed = self.push(write, config, chain, patience).await;
         match &pushed {
-            Ok(()) => timeout().answered(began.elapsed().as_millis() as u64),
-            Err(failure) if failure.refusal.is_none() => timeout().late(then),
+            Ok(()) => timeout().record_latency(began.elapsed().as_millis() as u64),
+            Err(failure) if failure.refusal.is_none() => timeout().record_timeout(then),
             Err(_) => {}
         }
         pushed
@@ -285,8 +285,8 @@ impl ChunkIo {
             // the primary, the masters must learn of it.
             if chain[0] == config.primary { e.into() } else { again(e.to_string()) }
         };
-        let conn = self.conn(chain[0], Class::Bulk).await.map_err(first_is_away)?;
-        let (passed, patience) = (self.conns.chain(chain), self.patience_on(&conn, patience));
+        let conn = self.conn(chain[0], TrafficClass::Bulk).await.map_err(first_is_away)?;
+        let (passed, patience) = (self.conns.chain(chain), self.timeouts_for(&conn, patience));
         let mut answers = vec![];
         for (index, at) in (0..data.len()).step_by(PIECE_BYTES_MAX).enumerate() {
             let part = data.slice(at..(at + PIECE_BYTES_MAX).min(data.len()));

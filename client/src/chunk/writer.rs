@@ -46,13 +46,13 @@ impl WriteSession {
     }
 }
 
-pub(crate) fn new_family() -> WriterIds {
+pub(crate) fn random_writer_ids() -> WriterIds {
     WriterIds::first(rand::random())
 }
 
 impl Writer {
     pub fn new() -> Writer {
-        Writer { current: Mutex::new(WriteSession::new(new_family(), None)), watcher: OnceLock::new() }
+        Writer { current: Mutex::new(WriteSession::new(random_writer_ids(), None)), watcher: OnceLock::new() }
     }
 
     /// The session for the next write.
@@ -75,7 +75,7 @@ impl Writer {
     pub fn on_fenced(&self, session: &WriteSession) {
         let mut current = self.current.lock().expect("never poisoned");
         if current.ids == session.ids {
-            *current = WriteSession::new(new_family(), self.watcher.get());
+            *current = WriteSession::new(random_writer_ids(), self.watcher.get());
         }
     }
 }

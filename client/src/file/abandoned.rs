@@ -10,17 +10,17 @@ use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
 /// How long `Client::close` waits for cancelled tasks to drop their `FileWriter`s.
-const WRITERS_END: Duration = Duration::from_millis(300);
+const WRITERS_END_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long `Client::close` waits for the deletion of failed uploads. The masters delete the rest after an
 /// hour.
-const DELETED_WITHIN: Duration = Duration::from_secs(10);
+const DELETION_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(crate) struct Uploads {
     /// Counts the live `FileWriter`s, each of which holds a clone.
     pub writers: Arc<()>,
     /// Whether the masters are known to accept `Mutation::BeginPut`.
-    pub can_be_renewed: AtomicBool,
+    pub supports_begin_put: AtomicBool,
     deletions: Mutex<JoinSet<()>>,
 }
 
@@ -40,10 +40,10 @@ impl Uploads {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        let _ = tokio::time::timeout(WRITERS_END, ended).await;
+        let _ = tokio::time::timeout(WRITERS_END_TIMEOUT, ended).await;
         let mut deletions = std::mem::take(&mut *self.deletions.lock().expect("never poisoned"));
         let deleted = async { while deletions.join_next().await.is_some() {} };
-        let _ = tokio::time::timeout(DELETED_WITHIN, deleted).await;
+        let _ = tokio::time::timeout(DELETION_TIMEOUT, deleted).await;
     }
 }
 

@@ -1,6 +1,6 @@
 //! Appends records to a file, to which other clients may append at the same time.
 
-use crate::metadata::length_reports::{GATHER_APPENDS, Receipt, is_described, nanos};
+use crate::metadata::length_reports::{APPEND_BATCH_DELAY, Receipt, has_object_metadata, nanos};
 use crate::{CachedStat, Client, Error, Result};
 use bytes::Bytes;
 use common::wire::ChunkConfig;
@@ -20,13 +20,13 @@ pub struct Appender {
     /// Size at which a chunk is full, and how much of the last one is known to be used. Primaries do not know a size
     /// that a policy sets, so a chunk can exceed it by one append of each client.
     chunk_bytes: u64,
-    reached: u64,
+    used_bytes: u64,
     /// Whether each record is reported to the masters soon. A mount makes its own reports.
     reports: bool,
     /// The receipt of the last length report.
     receipt: Receipt,
     /// Whether the file has object metadata, which the masters must clear before the first record.
-    is_described: bool,
+    has_object_metadata: bool,
 }
 
 impl Client {
@@ -35,7 +35,7 @@ impl Client {
         let CachedStat { attr, chunk, .. } =
             self.inner.layouts.create(path, self.owner(), false, true).await?;
         let appender = Appender::at_end(self.clone(), attr.file, chunk, attr.chunk_bytes);
-        Ok(Appender { reports: true, is_described: is_described(&attr), ..appender })
+        Ok(Appender { reports: true, has_object_metadata: has_object_metadata(&attr), ..appender })
     }
 }
 
@@ -52,10 +52,10 @@ impl Appender {
             file,
             last,
             chunk_bytes,
-            reached: 0,
+            used_bytes: 0,
             reports: false,
             receipt: Receipt::default(),
-            is_described: false,
+            has_object_metadata: false,
             cancel: Arc::default(),
         }
     }
@@ -97,26 +97,31 @@ impl Appender {
             };
             // Near the limit of a quota, a chunk is full earlier. Then the masters decide whether there is
             // another one.
-            if self.reached.max(chunk.length) >= self.chunk_bytes {
+            if self.used_bytes.max(chunk.length) >= self.chunk_bytes {
                 self.seal(chunk).await?;
                 continue;
             }
-            if self.is_described {
+            if self.has_object_metadata {
                 self.last = Some(chunk);
                 self.client.inner.reports.begin_write(self.file).await?;
-                self.is_described = false;
+                self.has_object_metadata = false;
                 continue;
             }
-            let done =
-                self.client.inner.io.write_unless(&self.cancel, &mut chunk.config, None, data.clone()).await;
+            let done = self
+                .client
+                .inner
+                .io
+                .write_cancellable(&self.cancel, &mut chunk.config, None, data.clone())
+                .await;
             match done {
                 Ok(within) => {
                     let offset = chunk.start + within;
-                    self.reached = within + data.len() as u64;
+                    self.used_bytes = within + data.len() as u64;
                     if self.reports {
-                        let (open, now) = (Some((chunk.config.handle, self.reached)), SystemTime::now());
+                        let (open, now) = (Some((chunk.config.handle, self.used_bytes)), SystemTime::now());
                         let report = WriteReport { file: self.file, open, mtime_ns: Some(nanos(now)) };
-                        self.receipt = self.client.inner.reports.queue_within(GATHER_APPENDS, report).await;
+                        self.receipt =
+                            self.client.inner.reports.queue_within(APPEND_BATCH_DELAY, report).await;
                     }
                     self.last = Some(chunk);
                     return Ok(offset);
@@ -138,7 +143,7 @@ impl Appender {
     async fn seal(&mut self, mut chunk: ChunkInfo) -> Result<()> {
         chunk.length = self.client.inner.io.seal(chunk.config.handle).await?;
         chunk.config.sealed = Some(chunk.length);
-        (self.last, self.reached) = (Some(chunk), 0);
+        (self.last, self.used_bytes) = (Some(chunk), 0);
         Ok(())
     }
 

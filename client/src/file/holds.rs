@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// How often holds are renewed. Even when disks are full, the masters keep an unnamed file for four times as
 /// long.
-const HOLD_AGAIN: Duration = Duration::from_secs(5);
+const RENEW_EVERY: Duration = Duration::from_secs(5);
 
 /// The files that this client keeps alive even if they have no name.
 #[derive(Default)]
@@ -32,7 +32,7 @@ impl Hold {
         let mut held = client.inner.holds.0.lock().expect("never poisoned");
         *held.files.entry(file).or_default() += 1;
         if !std::mem::replace(&mut held.has_task, true) {
-            tokio::spawn(tell_masters(Arc::downgrade(&client.inner)));
+            tokio::spawn(renew_holds(Arc::downgrade(&client.inner)));
         }
         Hold { client: client.clone(), file }
     }
@@ -49,9 +49,9 @@ impl Drop for Hold {
 }
 
 /// Renews all holds periodically, until the client is dropped.
-async fn tell_masters(client: Weak<Inner>) {
+async fn renew_holds(client: Weak<Inner>) {
     loop {
-        tokio::time::sleep(HOLD_AGAIN).await;
+        tokio::time::sleep(RENEW_EVERY).await;
         let Some(inner) = client.upgrade() else { return };
         let files: Vec<FileId> =
             inner.holds.0.lock().expect("never poisoned").files.keys().copied().collect();

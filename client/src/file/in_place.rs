@@ -1,7 +1,7 @@
 //! Overwrites, extends and truncates a file by its path. The masters know the result when a call returns.
 
 use crate::layout::has_chunk_changed;
-use crate::metadata::length_reports::{is_described, nanos};
+use crate::metadata::length_reports::{has_object_metadata, nanos};
 use crate::support::backoff::Backoff;
 use crate::support::error::check_writable;
 use crate::{Client, Error, ExactStat, Result};
@@ -18,7 +18,7 @@ impl Client {
     pub async fn write_at(&self, path: &[u8], offset: u64, data: &[u8]) -> Result<()> {
         let attr = self.lookup(path).await?;
         check_writable(attr.file)?;
-        let mut has_description = is_described(&attr);
+        let mut has_description = has_object_metadata(&attr);
         let mut at = offset;
         let mut rest = data;
         let mut overwrote = false;

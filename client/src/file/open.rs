@@ -12,7 +12,7 @@ mod write;
 use crate::chunk::direct_read::{LocalRead, Uncached};
 use crate::file::appender::Appender;
 use crate::layout::has_chunk_changed;
-use crate::metadata::length_reports::{is_described, nanos};
+use crate::metadata::length_reports::{has_object_metadata, nanos};
 use crate::{CachedStat, Client, ExactStat, Result};
 use bytes::{Bytes, BytesMut};
 use client_core::{InFlightLimit, Layout};
@@ -20,8 +20,8 @@ use common::FileId;
 use common::time::after_write;
 use common::wire::client_master::ChunkInfo;
 use common::wire::path::inode_path;
-use failures::Failures;
 pub use failures::KnownErrors;
+use failures::WriteErrors;
 use futures::stream::FuturesUnordered;
 use send::WriteOutcome;
 use std::ops::{Deref, Range};
@@ -38,14 +38,14 @@ const UNIT_BYTES: usize = 4096;
 
 /// Limits for the memory of all open files of a client.
 pub(crate) struct Budget {
-    gathered: AtomicUsize,
+    buffered_bytes: AtomicUsize,
     in_flight: Arc<Semaphore>,
 }
 
 impl Default for Budget {
     fn default() -> Budget {
         let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_BYTES_MAX / UNIT_BYTES));
-        Budget { gathered: AtomicUsize::new(0), in_flight }
+        Budget { buffered_bytes: AtomicUsize::new(0), in_flight }
     }
 }
 
@@ -65,7 +65,7 @@ pub struct Shared {
     cancel: std::sync::Mutex<Arc<AtomicBool>>,
     /// A callback that returns `true` while no other client can know the file.
     is_private: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
-    failures: Failures,
+    failures: WriteErrors,
     /// Notified when a write ends, for tasks that wait without holding the lock on `state`.
     write_ended: Arc<Notify>,
     state: Mutex<State>,
@@ -92,10 +92,10 @@ struct State {
     /// Size at which the last chunk is full, in bytes.
     chunk_bytes: u64,
     /// Written data that has not been sent yet. `buffer_offset` is its position in the file.
-    gathered: BytesMut,
-    at: u64,
+    buffer: BytesMut,
+    buffer_offset: u64,
     /// Set when the buffered data must not be sent.
-    gathered_cancel: Arc<AtomicBool>,
+    buffer_cancel: Arc<AtomicBool>,
     /// Writes in flight, and their ranges.
     in_flight: FuturesUnordered<oneshot::Receiver<WriteOutcome>>,
     ranges: Vec<Range<u64>>,
@@ -104,19 +104,19 @@ struct State {
     written: Option<SystemTime>,
     /// Whether the unreported write leaves the mtime unchanged: the mtime was set explicitly since, or the
     /// masters had just created or truncated the file.
-    keeps_time: bool,
+    keeps_mtime: bool,
     /// When the masters created or truncated the file, unless its time was set since.
     made: Option<Instant>,
     /// Whether the file had a content tag or the metadata of an object when it was last looked up, and was not
     /// written to since.
-    was_described: bool,
+    had_object_metadata: bool,
     /// Whether data was replaced. The length does not show that, so other clients learn of it only from the masters.
     overwrote: bool,
     /// When `sync` last found overwritten data.
     overwrites_synced: Option<Instant>,
     appender: Option<Appender>,
     /// When the timer will send what was written.
-    due: Option<timer::Due>,
+    due: Option<timer::FlushKey>,
 }
 
 /// A guard that makes writes to a file retry until a store accepts or refuses them, however long that takes.
@@ -168,13 +168,23 @@ impl OpenFile {
     /// Opens a file that an earlier process had open, without a lookup. `may_be_described` tells whether the masters know
     /// `BeginWrite`.
     pub fn resumed(client: &Client, file: FileId, chunk_bytes: u64, may_be_described: bool) -> OpenFile {
-        OpenFile::with(client, file, State { was_described: may_be_described, ..State::new(chunk_bytes) })
+        OpenFile::with(
+            client,
+            file,
+            State { had_object_metadata: may_be_described, ..State::new(chunk_bytes) },
+        )
     }
 
     fn opened(client: &Client, seen: &ExactStat, made: Option<Instant>) -> OpenFile {
-        let (layout, was_described) = (seen.layout.clone().map(Arc::new), is_described(&seen.attr));
-        let state =
-            State { layout, times: seen.version(), made, was_described, ..State::new(seen.attr.chunk_bytes) };
+        let (layout, had_object_metadata) =
+            (seen.layout.clone().map(Arc::new), has_object_metadata(&seen.attr));
+        let state = State {
+            layout,
+            times: seen.version(),
+            made,
+            had_object_metadata,
+            ..State::new(seen.attr.chunk_bytes)
+        };
         OpenFile::with(client, seen.attr.file, state)
     }
 
@@ -186,7 +196,7 @@ impl OpenFile {
             persistent: Arc::default(),
             cancel: Default::default(),
             is_private: OnceLock::new(),
-            failures: Failures::default(),
+            failures: WriteErrors::default(),
             write_ended: Arc::default(),
             state: Mutex::new(state),
         }))
@@ -257,14 +267,14 @@ impl OpenFile {
             return Ok(None);
         }
         let length = self.layout(&mut state).await?.len();
-        Ok(Some((length.max(state.gathered_to()), state.time_written())))
+        Ok(Some((length.max(state.buffer_end()), state.time_written())))
     }
 
     /// The length, as far as it is known here.
     pub async fn length(&self) -> Result<u64> {
         let mut state = self.state.lock().await;
         let length = self.layout(&mut state).await?.len();
-        Ok(length.max(state.gathered_to()))
+        Ok(length.max(state.buffer_end()))
     }
 
     /// The current version. If it is unchanged after a lookup, the lookup is newer than what is known here.
@@ -306,13 +316,13 @@ impl OpenFile {
         let written = written.or_else(|| self.client.unconfirmed_mtime(self.file, asked));
         let mut seen = self.client.exact_stat(known).await?;
         if asked >= state.as_of {
-            state.take_over(&seen);
-            if is_described(&seen.attr) && state.written.is_none() {
-                (state.was_described, state.made) = (true, None);
+            state.adopt_layout(&seen);
+            if has_object_metadata(&seen.attr) && state.written.is_none() {
+                (state.had_object_metadata, state.made) = (true, None);
             }
             (state.as_of, state.times) = (asked, seen.version());
         }
-        seen.attr.length = seen.attr.length.max(state.written_to());
+        seen.attr.length = seen.attr.length.max(state.uncommitted_end());
         if let Some(at_ns) = written {
             let (mtime_ns, ctime_ns) = seen.reported_times;
             (seen.attr.mtime_ns, seen.attr.ctime_ns) = after_write(mtime_ns, ctime_ns, at_ns);
@@ -326,7 +336,7 @@ impl OpenFile {
             let mut state = self.state.lock().await;
             let wanted = offset..offset.saturating_add(len);
             let layout = self.layout(&mut state).await?;
-            if state.overlaps(&wanted) || wanted.end > layout.len() && state.gathered_to() > layout.len() {
+            if state.overlaps(&wanted) || wanted.end > layout.len() && state.buffer_end() > layout.len() {
                 self.drain(&mut state).await?;
             } else if offset >= layout.len() {
                 // Another client may have extended the file.
@@ -353,7 +363,7 @@ impl OpenFile {
             let state = self.state.try_lock().ok()?;
             let layout = state.layout.clone()?;
             let wanted = offset..offset.saturating_add(out.len() as u64);
-            let grows = wanted.end > layout.len() && state.gathered_to() > layout.len();
+            let grows = wanted.end > layout.len() && state.buffer_end() > layout.len();
             (!grows && offset < layout.len() && !state.overlaps(&wanted)).then_some(layout)
         };
         let Some(layout) = layout() else { return LocalRead::Not };
@@ -368,7 +378,7 @@ impl OpenFile {
         match layout {
             Ok(layout) if offset < layout.len() => {
                 let len = len.min(layout.len() - offset);
-                self.client.inner.io.are_placed(&layout, offset, len).await
+                self.client.inner.io.locate_file_range(&layout, offset, len).await
             }
             _ => false,
         }
@@ -388,7 +398,7 @@ impl OpenFile {
 impl Drop for Shared {
     fn drop(&mut self) {
         let state = self.state.get_mut();
-        self.client.inner.budget.gathered.fetch_sub(state.gathered.len(), Ordering::Relaxed);
+        self.client.inner.budget.buffered_bytes.fetch_sub(state.buffer.len(), Ordering::Relaxed);
         if let Some(due) = state.due {
             self.client.inner.timer.remove(due);
         }
@@ -404,16 +414,16 @@ impl State {
             as_of: Instant::now(),
             times: None,
             chunk_bytes,
-            gathered: BytesMut::new(),
-            at: 0,
-            gathered_cancel: Arc::default(),
+            buffer: BytesMut::new(),
+            buffer_offset: 0,
+            buffer_cancel: Arc::default(),
             in_flight: FuturesUnordered::new(),
             ranges: vec![],
             window: InFlightLimit::of_writes(),
             written: None,
-            keeps_time: false,
+            keeps_mtime: false,
             made: None,
-            was_described: false,
+            had_object_metadata: false,
             overwrote: false,
             overwrites_synced: None,
             appender: None,
@@ -423,12 +433,12 @@ impl State {
 
     /// Whether the masters still have a content tag or object metadata for the old data. A truncation clears
     /// both.
-    fn is_described(&self) -> bool {
-        self.was_described && self.made.is_none()
+    fn has_object_metadata(&self) -> bool {
+        self.had_object_metadata && self.made.is_none()
     }
 
     fn is_flushed(&self) -> bool {
-        self.gathered.is_empty() && self.ranges.is_empty()
+        self.buffer.is_empty() && self.ranges.is_empty()
     }
 
     fn bump_version(&mut self) {
@@ -437,7 +447,7 @@ impl State {
 
     /// Adopts the layout of a newer lookup, unless the cached layout is certainly current. If the lookup has
     /// no layout, the next access fetches it.
-    fn take_over(&mut self, seen: &ExactStat) {
+    fn adopt_layout(&mut self, seen: &ExactStat) {
         let attr = &seen.attr;
         // Stop appending to a chunk that the masters sealed when they named the file: its primary does not
         // know of that seal, and would accept records beyond it.
@@ -469,7 +479,7 @@ impl State {
 
     /// Adds writes in flight to a layout: they are part of the file, although they are not committed yet.
     fn with_writes(&self, mut layout: Layout) -> Layout {
-        let end = self.sent_to();
+        let end = self.in_flight_end();
         // If another client has truncated the file, the last chunk is sealed, and writes beyond its end are
         // refused.
         let open = layout.chunks().last().filter(|c| c.config.sealed.is_none() && end > layout.len());
@@ -481,12 +491,12 @@ impl State {
 
     /// Time of the last write, if it is the file's modification time.
     fn time_written(&self) -> Option<SystemTime> {
-        self.written.filter(|_| !self.keeps_time)
+        self.written.filter(|_| !self.keeps_mtime)
     }
 
     /// The end offset of the buffered data; 0 if there is none.
-    fn gathered_to(&self) -> u64 {
-        if self.gathered.is_empty() { 0 } else { self.at + self.gathered.len() as u64 }
+    fn buffer_end(&self) -> u64 {
+        if self.buffer.is_empty() { 0 } else { self.buffer_offset + self.buffer.len() as u64 }
     }
 
     /// Whether data for this range can be sent only after other writes.
@@ -496,18 +506,18 @@ impl State {
     }
 
     /// End of the writes in flight; 0 if there are none.
-    fn sent_to(&self) -> u64 {
+    fn in_flight_end(&self) -> u64 {
         self.ranges.iter().map(|r| r.end).max().unwrap_or(0)
     }
 
     /// End of everything that is not committed yet; 0 if there is nothing.
-    fn written_to(&self) -> u64 {
-        self.sent_to().max(self.gathered_to())
+    fn uncommitted_end(&self) -> u64 {
+        self.in_flight_end().max(self.buffer_end())
     }
 
     fn overlaps(&self, range: &Range<u64>) -> bool {
-        let gathered = self.at..self.at + self.gathered.len() as u64;
-        overlap(&gathered, range) || self.ranges.iter().any(|r| overlap(r, range))
+        let buffer = self.buffer_offset..self.buffer_offset + self.buffer.len() as u64;
+        overlap(&buffer, range) || self.ranges.iter().any(|r| overlap(r, range))
     }
 }
 

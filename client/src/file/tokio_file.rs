@@ -48,11 +48,11 @@ pub struct File {
     /// Whether the next read can skip revalidating the file against changes by other clients.
     is_current: bool,
     /// The write, flush or seek to the end that is in progress. All other operations wait for it.
-    working: Option<JoinHandle<Result<Option<u64>>>>,
+    operation: Option<JoinHandle<Result<Option<u64>>>>,
     /// The runtime on which `drop` flushes unsent data.
     runtime: Handle,
     /// Whether all written data is durable, and the masters know the length and time.
-    is_stored: bool,
+    is_synced: bool,
 }
 
 impl File {
@@ -87,9 +87,9 @@ impl File {
             read_bytes: READ_BYTES_MIN,
             reading: None,
             is_current: true,
-            working: None,
+            operation: None,
             runtime: Handle::current(),
-            is_stored: true,
+            is_synced: true,
         }
     }
 
@@ -102,7 +102,7 @@ impl File {
     }
 
     /// Begins to read what follows the fetched data.
-    fn read_on(&mut self, is_early: bool) {
+    fn start_fetch(&mut self, is_read_ahead: bool) {
         let (file, len) = (self.file.clone(), self.read_bytes);
         let at = self.position + self.fetched.iter().map(|part| part.len() as u64).sum::<u64>();
         self.read_bytes = (len * 2).min(READ_BYTES_MAX);
@@ -113,25 +113,25 @@ impl File {
             }
             file.read(at, len).await
         };
-        self.reading = Some((tokio::spawn(read), is_early));
+        self.reading = Some((tokio::spawn(read), is_read_ahead));
     }
 
-    fn work(&mut self, work: impl Future<Output = Result<Option<u64>>> + Send + 'static) {
-        self.working = Some(tokio::spawn(work));
+    fn start_operation(&mut self, work: impl Future<Output = Result<Option<u64>>> + Send + 'static) {
+        self.operation = Some(tokio::spawn(work));
     }
 
     /// Waits for the operation under way.
-    fn poll_work(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Some(working) = &mut self.working else { return Poll::Ready(Ok(())) };
-        let done = ready!(Pin::new(working).poll(cx));
-        self.working = None;
+    fn poll_operation(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Some(operation) = &mut self.operation else { return Poll::Ready(Ok(())) };
+        let done = ready!(Pin::new(operation).poll(cx));
+        self.operation = None;
         match done.map_err(io::Error::other)? {
             Ok(end) => {
                 self.position = end.unwrap_or(self.position);
                 Poll::Ready(Ok(()))
             }
             Err(error) => {
-                self.is_stored = false;
+                self.is_synced = false;
                 Poll::Ready(Err(error.into()))
             }
         }
@@ -142,18 +142,18 @@ impl File {
     /// # Errors
     /// A write has failed, so the file lacks data.
     pub async fn sync_all(&mut self) -> io::Result<()> {
-        std::future::poll_fn(|cx| self.poll_stored(cx)).await
+        std::future::poll_fn(|cx| self.poll_sync(cx)).await
     }
 
-    fn poll_stored(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_sync(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
-            ready!(self.poll_work(cx))?;
-            if self.is_stored {
+            ready!(self.poll_operation(cx))?;
+            if self.is_synced {
                 return Poll::Ready(self.file.errors_since(self.known).map_err(io::Error::from));
             }
-            self.is_stored = true;
+            self.is_synced = true;
             let (file, known) = (self.file.clone(), self.known);
-            self.work(async move {
+            self.start_operation(async move {
                 file.sync_for(known).await?;
                 file.report().await.map(|()| None)
             });
@@ -173,7 +173,7 @@ fn check_kind(path: &[u8], kind: FileKind) -> Result<()> {
 impl AsyncRead for File {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, out: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        ready!(this.poll_work(cx))?;
+        ready!(this.poll_operation(cx))?;
         while out.remaining() > 0 {
             if let Some(part) = this.fetched.front_mut() {
                 let len = part.len().min(out.remaining());
@@ -183,20 +183,20 @@ impl AsyncRead for File {
                 this.fetched.pop_front_if(|part| part.is_empty());
                 // The access is sequential, so read ahead.
                 if this.reading.is_none() && this.read_bytes > 2 * READ_BYTES_MIN {
-                    this.read_on(true);
+                    this.start_fetch(true);
                 }
                 break;
             }
-            let Some((reading, is_early)) = &mut this.reading else {
-                this.read_on(false);
+            let Some((reading, is_read_ahead)) = &mut this.reading else {
+                this.start_fetch(false);
                 continue;
             };
-            let (done, is_early) = (ready!(Pin::new(reading).poll(cx)), *is_early);
+            let (done, is_read_ahead) = (ready!(Pin::new(reading).poll(cx)), *is_read_ahead);
             this.reading = None;
             this.fetched = done.map_err(io::Error::other)??.into();
             this.fetched.retain(|part| !part.is_empty());
             // An empty read-ahead does not prove the end of the file, which may have grown since.
-            if this.fetched.is_empty() && !is_early {
+            if this.fetched.is_empty() && !is_read_ahead {
                 break;
             }
         }
@@ -207,7 +207,7 @@ impl AsyncRead for File {
 impl AsyncWrite for File {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        ready!(this.poll_work(cx))?;
+        ready!(this.poll_operation(cx))?;
         this.file.errors_since(this.known)?;
         if data.is_empty() {
             return Poll::Ready(Ok(0));
@@ -218,13 +218,13 @@ impl AsyncWrite for File {
         match file.try_gather(at, data) {
             Gathered::Taken => {}
             // The file remembers errors for the next write or `flush`.
-            Gathered::Full => this.work(async move {
+            Gathered::Full => this.start_operation(async move {
                 let _ = file.send_gathered().await;
                 Ok(None)
             }),
             Gathered::Not => {
                 let data = Bytes::copy_from_slice(data);
-                this.work(async move {
+                this.start_operation(async move {
                     if let Err(error) = file.write(at, &data).await {
                         file.fails(error).await;
                     }
@@ -233,25 +233,25 @@ impl AsyncWrite for File {
             }
         }
         this.position += data.len() as u64;
-        this.is_stored = false;
+        this.is_synced = false;
         Poll::Ready(Ok(data.len()))
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        ready!(this.poll_work(cx))?;
+        ready!(this.poll_operation(cx))?;
         Poll::Ready(this.file.errors_since(this.known).map_err(io::Error::from))
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.get_mut().poll_stored(cx)
+        self.get_mut().poll_sync(cx)
     }
 }
 
 impl AsyncSeek for File {
     fn start_seek(self: Pin<&mut Self>, to: SeekFrom) -> io::Result<()> {
         let this = self.get_mut();
-        if this.working.is_some() {
+        if this.operation.is_some() {
             return Err(io::Error::other("another operation is under way; call `poll_complete` first"));
         }
         let before =
@@ -263,7 +263,7 @@ impl AsyncSeek for File {
                 this.forget_fetched();
                 this.is_current = true;
                 let file = this.file.clone();
-                this.work(async move {
+                this.start_operation(async move {
                     file.revalidate(None).await;
                     let end = file.length().await?.checked_add_signed(by);
                     end.map(Some).ok_or_else(|| Refusal::new(Code::BadArgument, before().to_string()).into())
@@ -281,19 +281,19 @@ impl AsyncSeek for File {
 
     fn poll_complete(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<u64>> {
         let this = self.get_mut();
-        ready!(this.poll_work(cx))?;
+        ready!(this.poll_operation(cx))?;
         Poll::Ready(Ok(this.position))
     }
 }
 
 impl Drop for File {
     fn drop(&mut self) {
-        let (file, working) = (self.file.clone(), self.working.take());
-        if !self.is_stored {
+        let (file, operation) = (self.file.clone(), self.operation.take());
+        if !self.is_synced {
             let known = self.known;
             self.runtime.spawn(async move {
-                if let Some(working) = working {
-                    let _ = working.await;
+                if let Some(operation) = operation {
+                    let _ = operation.await;
                 }
                 let synced = file.sync_for(known).await;
                 if let Err(error) = synced.and(file.report().await) {

@@ -28,17 +28,17 @@ pub struct FileWriter {
     hold: Option<Hold>,
     /// The expected length, sent to the masters when the file is created. `None` if all data is buffered by
     /// then: such a file is named within moments, so the request for the masters' version can be skipped.
-    announced: Option<u64>,
+    expected_length: Option<u64>,
     chunk_bytes: u64,
     chunk: Option<ChunkInfo>,
     /// Length of the file before the current chunk, and length of the data for that chunk.
-    before: u64,
-    in_chunk: u64,
+    chunk_start: u64,
+    chunk_length: u64,
     buffer: BytesMut,
     in_flight: JoinSet<(Duration, Result<ChunkConfig>)>,
     window: InFlightLimit,
     /// Tells `Client::close` that this writer exists.
-    _counted: Arc<()>,
+    _writer_count: Arc<()>,
 }
 
 impl Drop for FileWriter {
@@ -55,16 +55,16 @@ impl Client {
     /// request is sent before the first data, so errors come no earlier either.
     pub fn put(&self, path: &[u8]) -> FileWriter {
         FileWriter {
-            _counted: self.inner.uploads.writers.clone(),
+            _writer_count: self.inner.uploads.writers.clone(),
             client: self.clone(),
             path: path.into(),
             file: None,
             hold: None,
-            announced: Some(0),
+            expected_length: Some(0),
             chunk_bytes: 0,
             chunk: None,
-            before: 0,
-            in_chunk: 0,
+            chunk_start: 0,
+            chunk_length: 0,
             buffer: BytesMut::new(),
             in_flight: JoinSet::new(),
             window: InFlightLimit::of_writes(),
@@ -76,7 +76,7 @@ impl FileWriter {
     /// Declares, before the first write, that the file will have at least this length. If that exceeds a
     /// quota, the first write that sends data is refused. Masters of an earlier version refuse only `finish`.
     pub fn announce(&mut self, length: u64) {
-        self.announced = Some(length);
+        self.expected_length = Some(length);
     }
 
     /// Creates the file and its first chunk now, so that a refusal comes before any data is read.
@@ -101,10 +101,10 @@ impl FileWriter {
     async fn create(&self, chunk: bool) -> Result<MasterReply> {
         let inner = &self.client.inner;
         let (path, near, known) =
-            (self.path.clone(), inner.config.rack.clone(), &inner.uploads.can_be_renewed);
+            (self.path.clone(), inner.config.rack.clone(), &inner.uploads.supports_begin_put);
         // Check for support instead of just trying: the oldest masters end a client whose first mutation they
         // cannot decode.
-        if let Some(length) = self.announced
+        if let Some(length) = self.expected_length
             && (known.load(Ordering::Relaxed) || self.client.status().await?.knows(Feature::Ledger))
         {
             let begin = Mutation::BeginPut { path: path.clone(), length, chunk, near: near.clone() };
@@ -121,7 +121,7 @@ impl FileWriter {
 
     /// Number of bytes written so far.
     pub fn len(&self) -> u64 {
-        self.before + self.in_chunk + self.buffer.len() as u64
+        self.chunk_start + self.chunk_length + self.buffer.len() as u64
     }
 
     /// Whether nothing was written.
@@ -160,15 +160,15 @@ impl FileWriter {
 
     async fn send_bytes(&mut self, data: Bytes) -> Result<()> {
         let takes_more = |chunk: &ChunkInfo| chunk.config.sealed.is_none();
-        if self.in_chunk == self.chunk_bytes || !self.chunk.as_ref().is_some_and(takes_more) {
+        if self.chunk_length == self.chunk_bytes || !self.chunk.as_ref().is_some_and(takes_more) {
             self.next_chunk().await?;
         }
         while self.window.is_full(self.in_flight.len()) {
             self.wait_for_one().await?;
         }
         let mut config = self.chunk.as_ref().expect("just made").config.clone();
-        let (io, offset) = (self.client.inner.io.clone(), self.in_chunk);
-        self.in_chunk += data.len() as u64;
+        let (io, offset) = (self.client.inner.io.clone(), self.chunk_length);
+        self.chunk_length += data.len() as u64;
         self.in_flight.spawn(async move {
             let began = Instant::now();
             let written = io.write_chunk(&mut config, Some(offset), data).await;
@@ -180,7 +180,7 @@ impl FileWriter {
     async fn wait_for_one(&mut self) -> Result<()> {
         match self.in_flight.join_next().await {
             Some(Ok((took, done))) => {
-                self.window.done(took.as_millis() as u64);
+                self.window.record_latency(took.as_millis() as u64);
                 let config = done?;
                 let chunk = self.chunk.as_mut().expect("it was written to");
                 if chunk.config.handle == config.handle && chunk.config.epoch < config.epoch {
@@ -196,10 +196,10 @@ impl FileWriter {
     async fn next_chunk(&mut self) -> Result<()> {
         let Some(file) = self.file else { return self.file(true).await.map(drop) };
         let index = self.chunk.as_ref().map_or(0, |c| c.index + 1);
-        let declare = (index > 0).then_some(self.in_chunk);
+        let declare = (index > 0).then_some(self.chunk_length);
         self.chunk = Some(self.client.inner.layouts.add_chunk(file, index, declare, false).await?);
-        self.before += self.in_chunk;
-        self.in_chunk = 0;
+        self.chunk_start += self.chunk_length;
+        self.chunk_length = 0;
         Ok(())
     }
 
@@ -213,7 +213,7 @@ impl FileWriter {
         let Some(chunk) = self.client.inner.layouts.clone_chunk(of, snapshot, file, at).await? else {
             return Ok(false);
         };
-        (self.before, self.in_chunk) = (at, chunk.length);
+        (self.chunk_start, self.chunk_length) = (at, chunk.length);
         self.chunk = Some(chunk);
         Ok(true)
     }
@@ -230,7 +230,7 @@ impl FileWriter {
         let (file, index) = self.end_chunk().await?;
         let reply = self.client.mutate(Mutation::AddHole { file, index, length }).await?;
         let hole = unpack!(reply, Chunk, "add a hole")?;
-        (self.before, self.in_chunk) = (self.len(), hole.length);
+        (self.chunk_start, self.chunk_length) = (self.len(), hole.length);
         self.chunk = Some(hole);
         Ok(())
     }
@@ -258,7 +258,7 @@ impl FileWriter {
 
     /// Waits until all data is durable. Returns the file and its length; the caller must name or delete it.
     pub(crate) async fn into_unnamed(mut self) -> Result<(FileId, u64)> {
-        self.announced = None;
+        self.expected_length = None;
         self.drain().await?;
         let file = self.file(false).await?;
         self.file = None;
@@ -268,9 +268,9 @@ impl FileWriter {
     /// Waits until all data is durable, and gives the file its name. If there is a file with this name, its contents
     /// are replaced: its owner, mode, attributes and other names stay.
     pub async fn finish(mut self, mode: u32, mtime_ns: i64, parents: bool) -> Result<Attr> {
-        self.announced = None;
+        self.expected_length = None;
         self.drain().await?;
-        let length = self.before + self.in_chunk;
+        let length = self.chunk_start + self.chunk_length;
         let file = self.file(false).await?;
         let path = self.path.clone();
         let owner = self.client.inner.config.owner;
@@ -279,12 +279,12 @@ impl FileWriter {
         // Without an answer, the file may have its name already. After a refusal, a late copy of the request can
         // still give it one. Then the masters delete its data if that has not happened within an hour.
         self.file = None;
-        match self.client.inner.masters.mutate_in_time(mutation).await {
+        match self.client.inner.masters.mutate_with_deadline(mutation).await {
             Ok(MasterReply::Attr(attr)) => Ok(attr),
             Ok(_) => Err(Error::Unexpected("publish")),
             Err(error) => {
                 let is_final =
-                    matches!(error, Error::Refused(_)) && !self.client.inner.masters.have_late_copies();
+                    matches!(error, Error::Refused(_)) && !self.client.inner.masters.may_have_duplicates();
                 self.file = Some(file).filter(|_| is_final);
                 Err(error)
             }

@@ -17,10 +17,10 @@ use std::time::Instant;
 pub(crate) const FILE_MODE: u32 = 0o644;
 /// How often a writer retries at least when no server is available. If a machine pauses for seconds, the
 /// leases of its stores expire, and take a moment to renew.
-pub(crate) const AGAIN_FOR_LEASES: u32 = 20;
+pub(crate) const NO_SERVER_RETRIES: u32 = 20;
 
 /// Whether the cluster is full, or a quota is used up.
-pub(crate) fn has_no_room(error: &Error) -> bool {
+pub(crate) fn is_out_of_space(error: &Error) -> bool {
     matches!(error, Error::Refused(r) if matches!(r.code, Code::NoServers | Code::QuotaExceeded))
 }
 
@@ -43,13 +43,13 @@ impl Layouts {
     /// With `waits`, it also waits for servers that are down, and otherwise only for a moment.
     pub fn make_chunk(&self, mutation: Mutation, waits: bool) -> BoxFuture<'_, Result<MasterReply>> {
         Box::pin(async move {
-            let (deadline, mut for_leases) = (self.masters.deadline(), 0..AGAIN_FOR_LEASES);
+            let (deadline, mut for_leases) = (self.masters.deadline(), 0..NO_SERVER_RETRIES);
             loop {
                 let refusal = match self.masters.mutate(mutation.clone()).await {
                     Err(Error::Refused(r)) if r.code == Code::NoServers => r,
                     done => return done,
                 };
-                self.wait_for_room(refusal, waits || for_leases.next().is_some(), deadline).await?;
+                self.wait_for_space(refusal, waits || for_leases.next().is_some(), deadline).await?;
             }
         })
     }
@@ -99,7 +99,7 @@ impl Layouts {
     }
 
     /// Waits before a retry, after no server could take a new chunk. Fails if a retry is pointless.
-    async fn wait_for_room(&self, refusal: Refusal, waits: bool, deadline: Instant) -> Result<()> {
+    async fn wait_for_space(&self, refusal: Refusal, waits: bool, deadline: Instant) -> Result<()> {
         let stores = self.io.stores().await?;
         if stores.iter().any(|s| s.up && !has_space(s.capacity, s.used, CHUNK_BYTES_MAX)) {
             if !self.io.pause_for_space(deadline).await {

@@ -11,7 +11,7 @@ use std::time::Duration;
 pub(crate) const CLONE_BYTES_MIN: u64 = 256 * 1024;
 /// Number of attempts if the configuration of a chunk changes in the meantime, and the pause between them.
 const TRIES: u32 = 4;
-const AGAIN: Duration = Duration::from_millis(20);
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 impl Layouts {
     /// Adds a fork of a chunk at the end of a file, which must be at `at` and must not grow meanwhile. The
@@ -65,7 +65,7 @@ impl Layouts {
                     }
                 }
             }
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
         Ok(None)
     }

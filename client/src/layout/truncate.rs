@@ -3,8 +3,8 @@
 //! end.
 
 use super::Layouts;
-use super::allocation::has_no_room;
-use crate::chunk::control::GONE;
+use super::allocation::is_out_of_space;
+use crate::chunk::control::TRUNCATION_KNOWN_AFTER;
 use crate::masters::unpack;
 use crate::{CachedStat, Error, ExactStat, Result};
 use common::wire::client_master::{ChunkInfo, Condition, MasterReply, Mutation, PUNCH_CHUNKS_MAX};
@@ -48,9 +48,9 @@ impl Layouts {
     }
 
     /// Like `empty`, with a new chunk if there is space for one. A truncation itself needs no space.
-    pub async fn empty_for_more(&self, file: FileId, has: &[ChunkInfo]) -> Result<Option<ExactStat>> {
+    pub async fn empty_for_rewrite(&self, file: FileId, has: &[ChunkInfo]) -> Result<Option<ExactStat>> {
         match self.empty(file, has, true).await {
-            Err(refusal) if has_no_room(&refusal) => self.empty(file, has, false).await,
+            Err(refusal) if is_out_of_space(&refusal) => self.empty(file, has, false).await,
             done => done,
         }
     }
@@ -69,7 +69,7 @@ impl Layouts {
         }
         match chunk.filter(|_| attr.count == 1) {
             Some(chunk) => Ok(vec![ChunkInfo { length: sealed.unwrap_or(chunk.length), ..chunk }]),
-            None => Ok(self.reported(attr.file).await?.chunks().to_vec()),
+            None => Ok(self.fetch_reported(attr.file).await?.chunks().to_vec()),
         }
     }
 
@@ -99,7 +99,7 @@ impl Layouts {
             let epochs = chunks.iter().map(|chunk| (chunk.config.handle, chunk.config.epoch)).collect();
             let reply = match self.masters.mutate(change.clone().only_if(Condition::Epochs(epochs))).await {
                 Err(Error::Refused(r)) if r.code == Code::StaleEpoch => {
-                    chunks = self.reported(file).await?.chunks().to_vec();
+                    chunks = self.fetch_reported(file).await?.chunks().to_vec();
                     continue;
                 }
                 // Old masters cannot check the epochs, so the client has to trust its own list of chunks.
@@ -111,7 +111,7 @@ impl Layouts {
             return Ok(reply);
         }
         let reply = self.masters.mutate(change.clone()).await?;
-        tokio::time::sleep(GONE).await;
+        tokio::time::sleep(TRUNCATION_KNOWN_AFTER).await;
         Ok(reply)
     }
 }

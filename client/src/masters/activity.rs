@@ -8,14 +8,14 @@ use common_net::Wait;
 use std::sync::{Mutex, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
-const EVERY: Duration = Duration::from_millis(ACTIVITY_MS);
+const REPORT_EVERY: Duration = Duration::from_millis(ACTIVITY_MS);
 /// A client without store traffic still reports this often, so that a new leader learns of it.
-const DESCRIBED_EVERY: Duration = Duration::from_secs(15);
+const IDLE_REPORT_EVERY: Duration = Duration::from_secs(15);
 /// The pause after a leader of an earlier build has not understood a report.
-const UNKNOWN_PAUSE: Duration = Duration::from_secs(600);
+const UNSUPPORTED_PAUSE: Duration = Duration::from_secs(600);
 /// A closing client sends a final report only if it covers at least this many bytes of I/O. Less is not worth
 /// the wait.
-const LAST_BYTES_MIN: u64 = 1 << 20;
+const FINAL_REPORT_BYTES_MIN: u64 = 1 << 20;
 
 static PROGRAM: OnceLock<String> = OnceLock::new();
 
@@ -45,20 +45,20 @@ impl Reported {
 }
 
 /// Sends activity reports periodically, until the client is dropped.
-pub(super) async fn report_often(weak: Weak<Masters>) {
-    let (mut pause, mut described) = (EVERY, None::<Instant>);
+pub(super) async fn report_periodically(weak: Weak<Masters>) {
+    let (mut pause, mut described) = (REPORT_EVERY, None::<Instant>);
     loop {
         tokio::time::sleep(pause).await;
         let Some(masters) = weak.upgrade() else { return };
-        let is_unknown = described.is_none_or(|at| at.elapsed() >= DESCRIBED_EVERY);
+        let is_unknown = described.is_none_or(|at| at.elapsed() >= IDLE_REPORT_EVERY);
         let is_due =
             |new: Counts| new.store_requests + new.bytes() > 0 || is_unknown && new.master_requests > 0;
         let Some(reply) = masters.report(is_due).await else { continue };
         described = Some(Instant::now());
         pause = if matches!(reply, MasterReply::Refused { code: Code::BadBody, .. }) {
-            UNKNOWN_PAUSE
+            UNSUPPORTED_PAUSE
         } else {
-            EVERY
+            REPORT_EVERY
         };
     }
 }
@@ -68,11 +68,11 @@ impl Masters {
     async fn report(&self, is_due: impl FnOnce(Counts) -> bool) -> Option<MasterReply> {
         let counts = self.reported.take(self.counts.totals(), is_due)?;
         let request = MasterRequest::Activity(Activity { process: process(), counts });
-        self.group.ask(&request, Wait::Short, Instant::now() + EVERY).await.ok()
+        self.group.ask(&request, Wait::Short, Instant::now() + REPORT_EVERY).await.ok()
     }
 
     /// Sends a final report. Otherwise, the load of many short-lived programs would never be seen.
     pub(super) async fn report_last(&self) {
-        self.report(|new| new.bytes() >= LAST_BYTES_MIN).await;
+        self.report(|new| new.bytes() >= FINAL_REPORT_BYTES_MIN).await;
     }
 }

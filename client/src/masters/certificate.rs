@@ -21,15 +21,15 @@ use tokio::task::spawn_blocking;
 const RENEW_EVERY: Duration = Duration::from_secs(3600);
 /// Pause before the next attempt after a failure, and before the second step of a rotation. A client without a
 /// certificate looks for a file as often. Masters and stores learn of a new authority sooner.
-const SOON: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// Time limit for an answer of the masters.
-const ASK_LIMIT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for connecting to a master with a new certificate.
-const DIAL_LIMIT: Duration = Duration::from_millis(500);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long an administrator who ends a rotation waits until a master accepts the new certificate, and the pause between
 /// two attempts. Each master looks for a new authority every second.
 const ACCEPTED_WITHIN: Duration = Duration::from_secs(10);
-const ACCEPTED_AGAIN: Duration = Duration::from_millis(200);
+const HANDSHAKE_RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// The client's certificate, and the file that contains it.
 pub(crate) struct Certificate {
@@ -40,9 +40,9 @@ pub(crate) struct Certificate {
     /// Whether the background task has begun.
     has_begun: AtomicBool,
     /// Locked until the credential file has been checked against the masters for the first time.
-    first: Arc<tokio::sync::Mutex<()>>,
+    first_check: Arc<tokio::sync::Mutex<()>>,
     /// Locked while a thread looks for a file with a certificate.
-    looking: Arc<tokio::sync::Mutex<()>>,
+    search_lock: Arc<tokio::sync::Mutex<()>>,
     /// Wakes the renewal task early.
     wake: Arc<Notify>,
 }
@@ -60,8 +60,8 @@ impl Certificate {
             file: Mutex::new(config.credential_file.clone()),
             config,
             has_begun: AtomicBool::new(false),
-            first: Arc::default(),
-            looking: Arc::default(),
+            first_check: Arc::default(),
+            search_lock: Arc::default(),
             wake: Arc::default(),
         }
     }
@@ -85,19 +85,19 @@ impl Certificate {
     ///
     /// The home directory can be on a file server that does not answer, or in this very mount. So one thread of its
     /// own reads it, and all other requests go on.
-    pub async fn look_again(self: &Arc<Self>, cluster: ClusterId) -> bool {
+    pub async fn find_if_missing(self: &Arc<Self>, cluster: ClusterId) -> bool {
         if self.exists() {
             return true;
         }
-        let (turn, own) = (self.looking.clone().lock_owned().await, self.clone());
+        let (turn, own) = (self.search_lock.clone().lock_owned().await, self.clone());
         let looked = spawn_blocking(move || {
             let _turn = turn;
-            own.exists() || own.look(cluster)
+            own.exists() || own.find_file(cluster)
         });
         looked.await.unwrap_or(false)
     }
 
-    fn look(&self, cluster: ClusterId) -> bool {
+    fn find_file(&self, cluster: ClusterId) -> bool {
         let known = Some(cluster).filter(|cluster| cluster.0 != 0);
         let wanted = Config { cluster: known.or(self.config.cluster), ..self.config.clone() };
         match wanted.own_file() {
@@ -127,16 +127,16 @@ impl Certificate {
         if self.has_begun.load(Ordering::Relaxed) || self.has_begun.swap(true, Ordering::Relaxed) {
             return;
         }
-        let first = self.first.clone().try_lock_owned().ok().map(Arc::new);
+        let first = self.first_check.clone().try_lock_owned().ok().map(Arc::new);
         tokio::spawn(master_list::refresh_addresses(Arc::downgrade(masters), first.clone()));
-        tokio::spawn(super::activity::report_often(Arc::downgrade(masters)));
+        tokio::spawn(super::activity::report_periodically(Arc::downgrade(masters)));
         tokio::spawn(refresh_certificate(Arc::downgrade(masters), self.wake.clone(), first));
     }
 
     /// Waits for the first check of the credential file against the masters. Short-lived programs never reach
     /// a second check.
     pub async fn wait_for_first_check(&self) {
-        drop(self.first.lock().await);
+        drop(self.first_check.lock().await);
     }
 
     /// See `Client::renew_now`.
@@ -168,14 +168,14 @@ impl Certificate {
         let (der, trusted) = masters.certify().await.map_err(|error| error.to_string())?;
         let trusted = trusted.iter().map(PublicKey::to_string).collect();
         let age = match loaded.is_saved {
-            true if at_once => SOON,
+            true if at_once => RETRY_PAUSE,
             // If the clock was set back, the file is old enough.
-            true => SystemTime::now().duration_since(changed).unwrap_or(SOON),
+            true => SystemTime::now().duration_since(changed).unwrap_or(RETRY_PAUSE),
             // While the file cannot be saved, keep presenting the old certificate, so that administrators
             // notice this client in `admin certs`.
             false => Duration::ZERO,
         };
-        let Step { file: renewed, next } = Step::of(file, age, trusted, &der);
+        let RenewalStep { file: renewed, next } = RenewalStep::of(file, age, trusted, &der);
         if let Some(renewed) = renewed {
             let patience = if at_once { ACCEPTED_WITHIN } else { Duration::ZERO };
             self.use_if_accepted(masters, &renewed, patience).await?;
@@ -189,7 +189,7 @@ impl Certificate {
                 )
             })?;
             if !is_written {
-                return Ok(SOON);
+                return Ok(RETRY_PAUSE);
             }
             tracing::info!(file = %shown, "the cluster has a new authority: this file was renewed");
         }
@@ -223,7 +223,7 @@ impl Certificate {
     ) -> Result<(), String> {
         let began = Instant::now();
         let Some(credential) = Credential::of(file)? else { return Err("the certificate is missing".into()) };
-        let ask_status = || masters.ask_until(&MasterRequest::Status, Instant::now() + ASK_LIMIT);
+        let ask_status = || masters.ask_until(&MasterRequest::Status, Instant::now() + REQUEST_TIMEOUT);
         let status = ask_status().await;
         let Ok(MasterReply::Status(status)) = status else { return Err("the masters do not answer".into()) };
         let credentials = Credentials::from(Some(credential.clone()));
@@ -231,7 +231,7 @@ impl Certificate {
         let (mut last, distances) = (String::new(), masters.group.distances());
         loop {
             for (_, addr, _) in &status.masters {
-                match Conn::dial_measuring(addr, &who, Expected::Master, DIAL_LIMIT, distances).await {
+                match Conn::dial_measuring(addr, &who, Expected::Master, CONNECT_TIMEOUT, distances).await {
                     Ok(_) => {
                         self.config.credentials.set(credential);
                         // The leader must see the new certificate, or it refuses to end the rotation.
@@ -247,7 +247,7 @@ impl Certificate {
                      again ({last})"
                 ));
             }
-            tokio::time::sleep(ACCEPTED_AGAIN).await;
+            tokio::time::sleep(HANDSHAKE_RETRY_PAUSE).await;
         }
     }
 }
@@ -311,30 +311,30 @@ impl FileOnDisk {
 }
 
 /// What to do with the credential file after an answer of the masters.
-struct Step {
+struct RenewalStep {
     /// The new content, if it must be changed.
     file: Option<CredentialFile>,
     /// When to ask the masters again.
     next: Duration,
 }
 
-impl Step {
+impl RenewalStep {
     /// Chooses the next step for a `file` that was last changed `age` ago. The client first only trusts the
     /// new authority, and presents a certificate signed by it once all servers trust it, too.
-    fn of(file: &CredentialFile, age: Duration, trusted: Vec<String>, der: &[u8]) -> Step {
+    fn of(file: &CredentialFile, age: Duration, trusted: Vec<String>, der: &[u8]) -> RenewalStep {
         let is_over = trusted.len() == 1;
         let is_same = |other: &CredentialFile| {
             (&other.authority, &other.certificate) == (&file.authority, &file.certificate)
         };
         let complete = file.renewed(trusted.clone(), Some(der));
         if is_same(&complete) {
-            return Step { file: None, next: RENEW_EVERY };
+            return RenewalStep { file: None, next: RENEW_EVERY };
         }
-        if is_over || file.authority == trusted && age >= SOON {
-            return Step { file: Some(complete), next: RENEW_EVERY };
+        if is_over || file.authority == trusted && age >= RETRY_PAUSE {
+            return RenewalStep { file: Some(complete), next: RENEW_EVERY };
         }
         let first = file.renewed(trusted, None);
-        Step { file: Some(first).filter(|first| !is_same(first)), next: SOON }
+        RenewalStep { file: Some(first).filter(|first| !is_same(first)), next: RETRY_PAUSE }
     }
 }
 
@@ -342,7 +342,7 @@ impl Masters {
     /// Gets the certificate for this client's key, and the authorities to trust.
     pub async fn certify(&self) -> crate::Result<(Vec<u8>, Vec<PublicKey>)> {
         let request = MasterRequest::Access(AccessRequest::Certify);
-        match self.ask_until(&request, Instant::now() + ASK_LIMIT).await? {
+        match self.ask_until(&request, Instant::now() + REQUEST_TIMEOUT).await? {
             MasterReply::Access(AccessReply::Certificate { der, authorities, .. }) => Ok((der, authorities)),
             _ => Err(Error::Unexpected("certify")),
         }
@@ -358,15 +358,15 @@ async fn refresh_certificate(
     let (mut loaded, mut reported) = (LoadedFile::default(), String::new());
     while let Some(masters) = masters.upgrade() {
         let (certificate, began) = (&masters.certificate, Instant::now());
-        let pause = match certificate.look_again(masters.cluster()).await {
-            false => SOON,
+        let pause = match certificate.find_if_missing(masters.cluster()).await {
+            false => RETRY_PAUSE,
             true => {
                 certificate.renew_certificate(&masters, &mut loaded, false).await.unwrap_or_else(|error| {
                     if error != reported {
                         tracing::warn!(error, "cannot renew the client's certificate: trying again");
                         reported = error;
                     }
-                    SOON
+                    RETRY_PAUSE
                 })
             }
         };
@@ -374,7 +374,7 @@ async fn refresh_certificate(
         if tokio::time::timeout(pause, wake.notified()).await.is_ok() {
             // Limit the rate of renewals: many requests may fail on the same server, and each wakes this
             // task.
-            tokio::time::sleep(SOON.saturating_sub(began.elapsed())).await;
+            tokio::time::sleep(RETRY_PAUSE.saturating_sub(began.elapsed())).await;
         }
     }
 }
@@ -415,7 +415,7 @@ mod tests {
         let with = |config| Config { credential_file: Some(pipe.clone()), ..config };
 
         let certificate = Arc::new(Certificate::new(with(Config::new(vec!["127.0.0.1:1".into()]))));
-        let look = async move { assert!(!certificate.look_again(ClusterId(0xaa)).await) };
+        let look = async move { assert!(!certificate.find_if_missing(ClusterId(0xaa)).await) };
         assert!(others_go_on(&pipe, look).await, "while it looks for a certificate");
 
         let who = Principal::Client(ClientNumber(1));
@@ -455,26 +455,32 @@ mod tests {
         let name = |authority: &Authority| authority.public().to_string();
         let (both, der) = (vec![name(&new), name(&old)], new.sign(cluster, who, &key));
 
-        let same = Step::of(&file, Duration::ZERO, vec![name(&old)], &old.sign(cluster, who, &key));
+        let same = RenewalStep::of(&file, Duration::ZERO, vec![name(&old)], &old.sign(cluster, who, &key));
         assert!(same.file.is_none() && same.next == RENEW_EVERY, "there is no rotation");
 
-        let Step { file: Some(first), next } = Step::of(&file, RENEW_EVERY, both.clone(), &der) else {
+        let RenewalStep { file: Some(first), next } = RenewalStep::of(&file, RENEW_EVERY, both.clone(), &der)
+        else {
             panic!()
         };
-        assert_eq!((&first.authority, &first.certificate, next), (&both, &file.certificate, SOON));
-        let early = Step::of(&first, SOON / 2, both.clone(), &der);
+        assert_eq!((&first.authority, &first.certificate, next), (&both, &file.certificate, RETRY_PAUSE));
+        let early = RenewalStep::of(&first, RETRY_PAUSE / 2, both.clone(), &der);
         assert!(
-            early.file.is_none() && early.next == SOON,
+            early.file.is_none() && early.next == RETRY_PAUSE,
             "some servers may not trust the new authority yet"
         );
-        let Step { file: Some(second), next } = Step::of(&first, SOON, both.clone(), &der) else { panic!() };
+        let RenewalStep { file: Some(second), next } =
+            RenewalStep::of(&first, RETRY_PAUSE, both.clone(), &der)
+        else {
+            panic!()
+        };
         assert_eq!((&second.authority, next), (&both, RENEW_EVERY));
         assert_ne!(second.certificate, file.certificate);
-        assert!(Step::of(&second, RENEW_EVERY, both, &der).file.is_none());
+        assert!(RenewalStep::of(&second, RENEW_EVERY, both, &der).file.is_none());
 
         // A client that was away during the second step takes it with the last one.
         for before in [&first, &second] {
-            let Step { file: Some(last), .. } = Step::of(before, Duration::ZERO, vec![name(&new)], &der)
+            let RenewalStep { file: Some(last), .. } =
+                RenewalStep::of(before, Duration::ZERO, vec![name(&new)], &der)
             else {
                 panic!()
             };

@@ -82,7 +82,7 @@ impl Config {
             && let Ok(file) = read_client_file(path)
             && file.certificate.is_some()
         {
-            return own(path.clone(), &file);
+            return load_credential(path.clone(), &file);
         }
         credentials_dir().map_or(Ok(None), |dir| find(&dir, self))
     }
@@ -123,7 +123,7 @@ fn find(dir: &Path, config: &Config) -> Result<Option<OwnFile>, Refusal> {
             found = Some((changed, path, file));
         }
     }
-    found.map_or(Ok(None), |(_, path, file)| own(path, &file))
+    found.map_or(Ok(None), |(_, path, file)| load_credential(path, &file))
 }
 
 /// Logs a problem with a credential file, unless that was done: a client without a certificate looks for a file every
@@ -136,7 +136,7 @@ pub(crate) fn warn_once(problem: String) {
     tracing::warn!("{problem}");
 }
 
-fn own(path: PathBuf, file: &CredentialFile) -> Result<Option<OwnFile>, Refusal> {
+fn load_credential(path: PathBuf, file: &CredentialFile) -> Result<Option<OwnFile>, Refusal> {
     let credential = Credential::of(file)
         .map_err(|error| Refusal::new(Code::NoRight, format!("{}: {error}", path.display())))?;
     let (directory, masters) = (directory(file), file.masters.clone());

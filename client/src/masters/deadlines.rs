@@ -3,7 +3,7 @@
 //! masters refuse it, and the client reports an unknown outcome only after that.
 //!
 //! The deadline is a time by the clock of the leading master, which the client reads now and then. Its own time
-//! of day does not matter. If that clock is set back, or the next leader's is behind, by more than `MARGIN`,
+//! of day does not matter. If that clock is set back, or the next leader's is behind, by more than `CLOCK_SKEW_MARGIN`,
 //! changes are accepted for so much longer.
 
 use super::Masters;
@@ -15,11 +15,11 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 /// The masters refuse a change this long before its client gives up, since their clocks differ.
-const MARGIN: Duration = Duration::from_secs(1);
-/// How long a reading of the leader's clock is used. Clocks drift by far less than `MARGIN` in this time.
-const READING_USED: Duration = Duration::from_secs(60);
+const CLOCK_SKEW_MARGIN: Duration = Duration::from_secs(1);
+/// How long a reading of the leader's clock is used. Clocks drift by far less than `CLOCK_SKEW_MARGIN` in this time.
+const READING_TTL: Duration = Duration::from_secs(60);
 /// If the masters do not support deadlines, the client checks again after this time.
-const ASK_AGAIN: Duration = Duration::from_secs(5);
+const UNSUPPORTED_TTL: Duration = Duration::from_secs(5);
 
 /// What a client knows of the leader's clock.
 #[derive(Default)]
@@ -35,7 +35,7 @@ struct Reading {
 
 impl Reading {
     fn is_fresh(&self) -> bool {
-        self.at.elapsed() < if self.time_ns.is_some() { READING_USED } else { ASK_AGAIN }
+        self.at.elapsed() < if self.time_ns.is_some() { READING_TTL } else { UNSUPPORTED_TTL }
     }
 
     /// A lower bound of the leader's clock at a later `moment`.
@@ -59,9 +59,9 @@ impl Masters {
     /// Sends a mutation with a deadline (`Condition::Before`). After `Error::Unknown`, the mutation either is
     /// in the masters' log before all later changes, or never will be. Masters without `Feature::Conditions`
     /// get no deadline.
-    pub async fn mutate_in_time(self: &Arc<Self>, change: Mutation) -> Result<MasterReply> {
+    pub async fn mutate_with_deadline(self: &Arc<Self>, change: Mutation) -> Result<MasterReply> {
         let deadline = self.deadline();
-        let last = deadline - MARGIN.min(self.config.deadline / 4);
+        let last = deadline - CLOCK_SKEW_MARGIN.min(self.config.deadline / 4);
         loop {
             let Some(before_ns) = self.read_leader_clock(deadline).await?.time_ns_at(last) else {
                 return self.in_foreground(self.mutate_until(change, deadline)).await;

@@ -13,16 +13,16 @@ use tokio::sync::OwnedMutexGuard;
 use tokio::task::spawn_blocking;
 
 /// How long a closing client may wait for the first list of masters.
-const FIRST_WITHIN: Duration = Duration::from_millis(200);
+const FIRST_LIST_TIMEOUT: Duration = Duration::from_millis(200);
 /// An idle client sends a request this often, and learns of new masters by it.
-const ASK_EVERY: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Updates the credential file whenever the group of masters changes, until the client is dropped. Releases
 /// `first` after the first check.
 pub(crate) async fn refresh_addresses(weak: Weak<Masters>, mut first: Option<Arc<OwnedMutexGuard<()>>>) {
     let Some(mut members) = weak.upgrade().map(|masters| masters.group.members()) else { return };
     loop {
-        let limit = if first.is_some() { FIRST_WITHIN } else { ASK_EVERY };
+        let limit = if first.is_some() { FIRST_LIST_TIMEOUT } else { POLL_INTERVAL };
         let learned = tokio::time::timeout(limit, members.changed()).await;
         let Some(masters) = weak.upgrade() else { return };
         if learned.is_ok() {

@@ -4,7 +4,7 @@
 use super::Masters;
 use crate::support::boot_time::boot_time;
 use crate::{Error, Result};
-use client_core::names::{Asked, ChangeOutcome, KernelDrop, Names, OwnChange};
+use client_core::names::{ChangeOutcome, KernelInvalidation, Names, OwnChange, PendingLookup};
 use common::ClientId;
 use common::wire::cache::{CacheLease, CacheReply, ChangeSeen, MayCache};
 use common::wire::client_master::{MasterReply, MasterRequest, Mutation};
@@ -14,17 +14,18 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
 /// Timeout of one lease request, after which the next is sent.
-const ATTEMPT: Duration = Duration::from_millis(250);
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(250);
 /// While programs use the cache, but there is no lease, this is how often to look whether one can be requested.
-const LOOK_AGAIN: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Most invalidations in the kernel complete within this time.
-const SOON: Duration = Duration::from_millis(2);
+const INVALIDATION_WAIT: Duration = Duration::from_millis(2);
 /// Masters of an earlier build are asked again for a lease after this time: they may have been upgraded.
-const OLD_MASTERS_MS: u64 = 60_000;
+const UNSUPPORTED_PAUSE_MS: u64 = 60_000;
 
 /// A callback that invalidates entries in the kernel's cache. Its future completes when the kernel has done
 /// so.
-pub type DropInKernel = Box<dyn Fn(KernelDrop) -> Pin<Box<dyn Future<Output = ()> + Send>> + Send + Sync>;
+pub type InvalidateInKernel =
+    Box<dyn Fn(KernelInvalidation) -> Pin<Box<dyn Future<Output = ()> + Send>> + Send + Sync>;
 
 /// The cache lease to send with a request, and the `OwnChange::number` if the request is a mutation (else 0).
 #[derive(Clone, Copy, Debug)]
@@ -44,7 +45,7 @@ pub(crate) struct CacheGrant {
 /// The names and attributes that a mount has in its cache.
 pub(crate) struct NameCache {
     names: Mutex<Names>,
-    drop_in_kernel: DropInKernel,
+    invalidate_in_kernel: InvalidateInKernel,
     /// Wakes the task that requests leases.
     used: Notify,
 }
@@ -57,9 +58,9 @@ pub(crate) struct ChangeInFlight {
 }
 
 impl ChangeInFlight {
-    pub fn by(&self) -> Option<CacheLeaseRef> {
-        let OwnChange { number, asked } = self.own?;
-        asked.lease.map(|lease| CacheLeaseRef { lease, number })
+    pub fn lease_ref(&self) -> Option<CacheLeaseRef> {
+        let OwnChange { number, pending } = self.own?;
+        pending.lease.map(|lease| CacheLeaseRef { lease, number })
     }
 
     /// Applies the outcome of the mutation to the cache, and invalidates the entries that the kernel does not
@@ -82,10 +83,10 @@ impl ChangeInFlight {
             // Invalidate in the background: either the kernel holds the directory's lock until it gets the
             // reply, or no program depends on the invalidation.
             if !drop.names.is_empty() || !drop.inodes.is_empty() {
-                tokio::spawn(self.cache.clone().drop_own(drop));
+                tokio::spawn(self.cache.clone().invalidate_local(drop));
             }
         } else if !drop.inodes.is_empty() {
-            self.cache.clone().drop_own(drop).await;
+            self.cache.clone().invalidate_local(drop).await;
         }
     }
 }
@@ -94,16 +95,16 @@ impl Drop for ChangeInFlight {
     fn drop(&mut self) {
         if let Some(own) = self.own.take() {
             let drop = self.cache.names().end_change(boot_time(), own, None);
-            tokio::spawn(self.cache.clone().drop_own(drop));
+            tokio::spawn(self.cache.clone().invalidate_local(drop));
         }
     }
 }
 
 impl Masters {
     /// See `Client::cache_names`.
-    pub fn cache_names(self: &Arc<Self>, drop_in_kernel: DropInKernel) {
+    pub fn cache_names(self: &Arc<Self>, invalidate_in_kernel: InvalidateInKernel) {
         let names = Mutex::new(Names::new(ClientId(rand::random())));
-        let cache = Arc::new(NameCache { names, drop_in_kernel, used: Notify::new() });
+        let cache = Arc::new(NameCache { names, invalidate_in_kernel, used: Notify::new() });
         if self.names.set(cache.clone()).is_ok() {
             tokio::spawn(cache.keep_lease(self.clone()));
         }
@@ -115,26 +116,26 @@ impl NameCache {
         self.names.lock().expect("never poisoned")
     }
 
-    pub fn ask(&self) -> Asked {
-        let asked = self.names().ask(boot_time());
-        if asked.lease.is_none() {
+    pub fn begin_lookup(&self) -> PendingLookup {
+        let pending = self.names().begin_lookup(boot_time());
+        if pending.lease.is_none() {
             self.used.notify_one();
         }
-        asked
+        pending
     }
 
     pub fn begin_change(self: &Arc<Self>, mutation: &Mutation) -> ChangeInFlight {
-        self.ask();
-        let (names, inodes) = client_core::names::concerned(mutation);
+        self.begin_lookup();
+        let (names, inodes) = client_core::names::affected_entries(mutation);
         let has_names = !names.is_empty();
         let own = self.names().begin_change(boot_time(), names, inodes);
         ChangeInFlight { cache: self.clone(), own: Some(own), has_names }
     }
 
     /// Performs a kernel invalidation that this mount has caused, by a change or by returning a delegation.
-    pub async fn drop_own(self: Arc<Self>, drop: KernelDrop) {
-        (self.drop_in_kernel)(drop.clone()).await;
-        self.names().dropped(&drop);
+    pub async fn invalidate_local(self: Arc<Self>, drop: KernelInvalidation) {
+        (self.invalidate_in_kernel)(drop.clone()).await;
+        self.names().on_invalidated(&drop);
     }
 
     async fn keep_lease(self: Arc<Self>, masters: Arc<Masters>) {
@@ -145,7 +146,7 @@ impl NameCache {
             if !self.clone().poll(masters.clone()).await {
                 let is_used = self.names().is_used(boot_time());
                 match is_used {
-                    true => tokio::time::sleep(LOOK_AGAIN).await,
+                    true => tokio::time::sleep(POLL_INTERVAL).await,
                     false => used.await,
                 }
             }
@@ -158,26 +159,27 @@ impl NameCache {
             let sent = boot_time();
             let Some(request) = self.names().next_request(sent) else { return false };
             let message = MasterRequest::Cache(request.clone());
-            let reply = match masters.ask_until(&message, Instant::now() + ATTEMPT).await {
+            let reply = match masters.ask_until(&message, Instant::now() + REQUEST_TIMEOUT).await {
                 Ok(MasterReply::Cache(reply)) => reply,
-                Err(Error::Refused(_)) => CacheReply::NoLease { pause_ms: OLD_MASTERS_MS },
+                Err(Error::Refused(_)) => CacheReply::NoLease { pause_ms: UNSUPPORTED_PAUSE_MS },
                 Ok(_) | Err(_) => return true,
             };
             let drops = self.names().on_reply(boot_time(), sent, &request, &reply);
-            let drops =
-                drops.into_iter().map(|drop| tokio::spawn(self.clone().drop_recalled(drop, masters.clone())));
+            let drops = drops
+                .into_iter()
+                .map(|drop| tokio::spawn(self.clone().invalidate_and_acknowledge(drop, masters.clone())));
             // Wait briefly, so that the next poll can usually acknowledge the invalidations.
-            let _ = tokio::time::timeout(SOON, futures::future::join_all(drops)).await;
+            let _ = tokio::time::timeout(INVALIDATION_WAIT, futures::future::join_all(drops)).await;
             true
         })
     }
 
-    async fn drop_recalled(self: Arc<Self>, drop: KernelDrop, masters: Arc<Masters>) {
+    async fn invalidate_and_acknowledge(self: Arc<Self>, drop: KernelInvalidation, masters: Arc<Masters>) {
         let polls = self.names().polls();
-        (self.drop_in_kernel)(drop.clone()).await;
+        (self.invalidate_in_kernel)(drop.clone()).await;
         let is_late = {
             let mut names = self.names();
-            names.dropped(&drop);
+            names.on_invalidated(&drop);
             names.polls() != polls
         };
         if is_late {

@@ -54,7 +54,7 @@ async fn change(
     let client = Client::connect(config).await.unwrap();
     let change = Mutation::EmptyTrash { before_ns: 0 };
     let attempts = Attempts::within(recognised);
-    let done = client.inner.masters.mutate_again(change, None, Instant::now() + 2 * LIMIT, attempts);
+    let done = client.inner.masters.mutate_with_retries(change, None, Instant::now() + 2 * LIMIT, attempts);
     let done = tokio::time::timeout(LIMIT, done).await.expect("long before its deadline");
     let done = done.map(|(reply, _)| reply);
     let changes = fake.changes.lock().unwrap().clone();

@@ -12,7 +12,7 @@ impl Client {
     pub async fn begin_delegations(&self, name: String) -> Result<ClientId> {
         let holder = ClientId(rand::random());
         self.delegation(DelegationRequest::Begin { holder, name }).await?;
-        self.inner.masters.act_as(holder);
+        self.inner.masters.set_delegation_holder(holder);
         Ok(holder)
     }
 

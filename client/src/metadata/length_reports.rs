@@ -14,18 +14,18 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
 
 /// How long a report is delayed, so that several can be sent in one batch.
-const GATHER: Duration = Duration::from_millis(20);
+const BATCH_DELAY: Duration = Duration::from_millis(20);
 /// The batching delay for the reports of an `Appender`. Longer, because each batch is an entry in the
 /// masters' log.
-pub(crate) const GATHER_APPENDS: Duration = Duration::from_secs(1);
+pub(crate) const APPEND_BATCH_DELAY: Duration = Duration::from_secs(1);
 /// How long a client relies on the masters' answer to `Overwriting`. Its clock may be slower than theirs.
-const OVERWRITING_TRUSTED: Span = Span::from_ms(OVERWRITING_MS * 9 / 10);
+const ANNOUNCEMENT_TTL: Span = Span::from_ms(OVERWRITING_MS * 9 / 10);
 /// Pause after a failed report.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How long reported times are remembered. An older answer of the masters may still arrive within this time.
-const REMEMBERED: Duration = Duration::from_secs(2);
+const SENT_TIMES_TTL: Duration = Duration::from_secs(2);
 /// Longest wait of a program that closes a file while the masters do not answer. An election takes less.
-const PATIENCE: Duration = Duration::from_secs(3);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of files with an outstanding report. Above it, writers wait.
 const FILES_MAX: usize = 8 * REPORT_FILES_MAX;
 
@@ -36,7 +36,7 @@ pub(crate) fn nanos(time: SystemTime) -> i64 {
 
 /// Whether a file has a content tag or object metadata, which `Reports::begin_write` must clear before a
 /// write.
-pub(crate) fn is_described(attr: &Attr) -> bool {
+pub(crate) fn has_object_metadata(attr: &Attr) -> bool {
     attr.kind == FileKind::File && attr.device & DESCRIBED != 0
 }
 
@@ -86,11 +86,11 @@ struct State {
     /// report.
     lacks_announcements: bool,
     /// When the last report of a file was created.
-    made: HashMap<FileId, Instant>,
+    queued_at: HashMap<FileId, Instant>,
     /// When a task will send the waiting reports.
     due: Option<Instant>,
     /// Since when a report to the masters has been unanswered.
-    unanswered: Option<Instant>,
+    unanswered_since: Option<Instant>,
 }
 
 impl State {
@@ -103,9 +103,9 @@ impl State {
 
     fn take(&mut self) -> Vec<Queued> {
         let now = Instant::now();
-        self.sent_times.retain(|_, (_, at)| at.is_none_or(|at| now.duration_since(at) < REMEMBERED));
+        self.sent_times.retain(|_, (_, at)| at.is_none_or(|at| now.duration_since(at) < SENT_TIMES_TTL));
         self.overwriting.retain(|_, until| *until > boot_time());
-        self.made.retain(|_, at| now.duration_since(*at) < REMEMBERED);
+        self.queued_at.retain(|_, at| now.duration_since(*at) < SENT_TIMES_TTL);
         let files: Vec<FileId> = self.waiting.keys().copied().take(REPORT_FILES_MAX).collect();
         let taken: Vec<Queued> = files.iter().filter_map(|file| self.waiting.remove(file)).collect();
         for Queued { report, .. } in &taken {
@@ -122,7 +122,7 @@ impl State {
     /// Records the masters' answer to these reports. `refusal_of` tells which they have not taken, and why.
     fn on_answered(&mut self, sent: Vec<Queued>, refusal_of: impl Fn(FileId) -> Option<Refusal>) {
         let now = Instant::now();
-        (self.unanswered, self.lacks_announcements) = (None, false);
+        (self.unanswered_since, self.lacks_announcements) = (None, false);
         for Queued { report: WriteReport { file, mtime_ns, .. }, receipts } in sent {
             if let Some(refusal) = refusal_of(file) {
                 receipts.iter().for_each(|receipt| receipt.refuse(&refusal));
@@ -163,7 +163,7 @@ impl Reports {
 
     /// Queues a report, which is sent a little later.
     pub async fn queue(self: &Arc<Self>, report: WriteReport) -> Receipt {
-        self.queue_within(GATHER, report).await
+        self.queue_within(BATCH_DELAY, report).await
     }
 
     /// Queues a report, which is sent within this time.
@@ -176,7 +176,7 @@ impl Reports {
         }
         let (receipt, now, is_due, is_full) = {
             let (mut reports, now) = (self.state(), Instant::now());
-            reports.made.insert(report.file, now);
+            reports.queued_at.insert(report.file, now);
             if report.mtime_ns.is_some() {
                 // Writes from now on are not part of this report, and need one of their own.
                 reports.overwriting.remove(&report.file);
@@ -210,7 +210,7 @@ impl Reports {
             self.state().due = None;
             let Err(error) = self.send().await else { return };
             tracing::warn!(%error, "cannot report file lengths and times to the masters; trying again");
-            due = Instant::now() + AGAIN;
+            due = Instant::now() + RETRY_PAUSE;
             let mut reports = self.state();
             if reports.due.is_some_and(|earlier| earlier <= due) {
                 return;
@@ -219,11 +219,11 @@ impl Reports {
         }
     }
 
-    /// Waits until the masters have all earlier reports, but not longer than `PATIENCE` if they do not
+    /// Waits until the masters have all earlier reports, but not longer than `CLOSE_TIMEOUT` if they do not
     /// answer, however many callers wait one after another. A background task sends the reports in any case.
-    pub async fn send_with_patience(self: &Arc<Self>) {
-        let silent = self.state().unanswered.map_or(Duration::ZERO, |since| since.elapsed());
-        let patience = PATIENCE.saturating_sub(silent);
+    pub async fn send_with_timeout(self: &Arc<Self>) {
+        let silent = self.state().unanswered_since.map_or(Duration::ZERO, |since| since.elapsed());
+        let patience = CLOSE_TIMEOUT.saturating_sub(silent);
         if !patience.is_zero() {
             let _ = self.masters.within(patience, self.send()).await;
         }
@@ -245,7 +245,7 @@ impl Reports {
             if sent.is_empty() {
                 return Ok(());
             }
-            self.state().unanswered.get_or_insert_with(Instant::now);
+            self.state().unanswered_since.get_or_insert_with(Instant::now);
             let files = sent.iter().map(|queued| queued.report.clone()).collect();
             match self.masters.mutate(Mutation::ReportWrites { files }).await {
                 Ok(MasterReply::Orphans(left_out)) => self.state().on_answered(sent, |file| {
@@ -293,7 +293,7 @@ impl Reports {
         };
         // Rely on the announcement only if no report was in flight meanwhile, since a report ends it.
         if before == sent() && before.is_none_or(|(_, confirmed)| confirmed.is_some()) {
-            self.state().overwriting.insert(file, now + OVERWRITING_TRUSTED);
+            self.state().overwriting.insert(file, now + ANNOUNCEMENT_TTL);
         }
         Ok(())
     }
@@ -307,22 +307,22 @@ impl Reports {
     pub fn reported_mtime(&self, file: FileId) -> Option<i64> {
         let reports = self.state();
         let waits = reports.waiting.get(&file).and_then(|queued| queued.report.mtime_ns);
-        let told =
-            reports.sent_times.get(&file).filter(|(_, at)| at.is_none_or(|at| at.elapsed() < REMEMBERED));
-        waits.or(told.map(|(mtime_ns, _)| *mtime_ns))
+        let sent =
+            reports.sent_times.get(&file).filter(|(_, at)| at.is_none_or(|at| at.elapsed() < SENT_TIMES_TTL));
+        waits.or(sent.map(|(mtime_ns, _)| *mtime_ns))
     }
 
     /// See `Client::unconfirmed_mtime`.
     pub fn unconfirmed_mtime(&self, file: FileId, asked: Instant) -> Option<i64> {
         let reports = self.state();
         let waits = reports.waiting.get(&file).and_then(|queued| queued.report.mtime_ns);
-        let told = reports.sent_times.get(&file).filter(|(_, at)| at.is_none_or(|at| at >= asked));
-        waits.or(told.map(|(mtime_ns, _)| *mtime_ns))
+        let sent = reports.sent_times.get(&file).filter(|(_, at)| at.is_none_or(|at| at >= asked));
+        waits.or(sent.map(|(mtime_ns, _)| *mtime_ns))
     }
 
     /// See `Client::reported_since`.
     pub fn reported_since(&self, file: FileId, since: Instant) -> bool {
-        self.state().made.get(&file).is_some_and(|made| *made >= since)
+        self.state().queued_at.get(&file).is_some_and(|queued_at| *queued_at >= since)
     }
 
     /// See `Client::forget_mtime`.

@@ -1,6 +1,6 @@
 //! Lock delegations: ranges of files in which a mount may lock on behalf of its programs.
 
-use crate::chunk::writer::new_family;
+use crate::chunk::writer::random_writer_ids;
 use crate::masters::unpack;
 use crate::{Client, Error, Result};
 use common::limits::LIST_PAGE_MAX;
@@ -12,7 +12,7 @@ impl Client {
     /// Registers this client for lock delegations under a new id. They last as long as the client calls
     /// `recalls` regularly. If it loses them, the stores refuse the writes that it has begun from now on.
     pub async fn begin_locks(&self, name: String) -> Result<ClientId> {
-        let ids = new_family();
+        let ids = random_writer_ids();
         self.inner.io.writer().switch_to(ids);
         let holder = ids.holder();
         self.mutate(Mutation::BeginLocks { holder, name }).await.map(|_| holder)
@@ -20,7 +20,7 @@ impl Client {
 
     /// Requests the delegation of a range. Returns all ranges that are delegated in the file, and whether
     /// that is the whole file only because no other client has asked. Refused with `Locked` or `Recalled`:
-    /// then `in_the_way` waits. With `patient`, the request waits behind those that came before.
+    /// then `lock_conflict` waits. With `patient`, the request waits behind those that came before.
     pub async fn claim(
         &self,
         holder: ClientId,
@@ -61,7 +61,7 @@ impl Client {
     /// Waits until a range can probably be delegated (`None`), or until the conflicting lock is known. With
     /// `patient` it also waits for locks that are in use. Refused with `Recalled` if neither happens within
     /// `LOCK_WAIT_MS`: then ask again.
-    pub async fn in_the_way(
+    pub async fn lock_conflict(
         &self,
         holder: ClientId,
         of: Lockable,
@@ -87,6 +87,6 @@ impl Client {
             MasterReply::Locks { items, more } => Ok((items, more)),
             _ => Err(Error::Unexpected("locks")),
         };
-        self.inner.masters.ask_pages(request, page).await
+        self.inner.masters.fetch_all_pages(request, page).await
     }
 }

@@ -41,7 +41,7 @@ impl Client {
     pub async fn exact_stat(&self, mut known: CachedStat) -> Result<ExactStat> {
         let (file, deadline) = (known.attr.file, self.inner.masters.deadline());
         loop {
-            match self.measured(known).await {
+            match self.try_exact_stat(known).await {
                 Err(e) if has_chunk_changed(&e) && Instant::now() < deadline => {
                     known = self.lookup_with_chunk(&inode_path(file)).await?
                 }
@@ -50,7 +50,7 @@ impl Client {
         }
     }
 
-    async fn measured(&self, known: CachedStat) -> Result<ExactStat> {
+    async fn try_exact_stat(&self, known: CachedStat) -> Result<ExactStat> {
         let CachedStat { mut attr, chunk, reported_length: reported, read_ns } = known;
         let is_one = attr.count == 1;
         let layout = match (chunk, reported) {
@@ -64,7 +64,7 @@ impl Client {
                     if now.config.epoch != last.config.epoch {
                         // Evict the stale configuration, or the next request would again go to the old
                         // primary, which may be dead.
-                        self.forget_known(attr.file);
+                        self.evict_cached_inode(attr.file);
                     }
                     if let Some(length) = now.config.sealed.filter(|_| last.config.sealed.is_none()) {
                         self.on_sealed(attr.file, now.config.handle, length);
@@ -175,11 +175,11 @@ impl Client {
 
     /// All chunks of a file, with the exact length of the last one.
     pub async fn layout(&self, file: FileId) -> Result<Layout> {
-        self.inner.layouts.exact(file).await
+        self.inner.layouts.fetch_exact(file).await
     }
 
     /// Like `layout`, but with the length of an open last chunk as the masters know it.
     pub async fn reported_layout(&self, file: FileId) -> Result<Layout> {
-        self.inner.layouts.reported(file).await
+        self.inner.layouts.fetch_reported(file).await
     }
 }

@@ -1,16 +1,16 @@
 //! Answers the lookups of a mount from its cache of names, and fills the cache with the answers of the masters.
 
-use crate::masters::name_cache::{CacheGrant, DropInKernel, NameCache};
+use crate::masters::name_cache::{CacheGrant, InvalidateInKernel, NameCache};
 use crate::support::boot_time::boot_time;
 use crate::{Attr, CachedStat, Client, DirEntry, Error, Result};
-use client_core::names::{KernelTimes, Known, Leads, ListingPage, LookupReply, NameIn, NameRef};
+use client_core::names::{CachedInode, KernelTimes, ListingPage, LookupReply, NameIn, NameLookup, NameRef};
 use common::limits::LIST_PAGE_MAX;
 use common::wire::client_master::{EntryPlus, MasterReply, MasterRequest};
 use common::wire::path::{entry_path, inode_path};
 use common::{Code, FileId, Refusal, Time};
 use std::sync::Arc;
 
-fn dir_entry(name: Vec<u8>, known: Known) -> DirEntry {
+fn dir_entry(name: Vec<u8>, known: CachedInode) -> DirEntry {
     DirEntry { name, may_have_xattrs: !known.lacks_xattrs, known: known.into() }
 }
 
@@ -21,7 +21,7 @@ impl Client {
 
     /// Enables the cache of names and attributes, for a mount. The callback `drop_in_kernel` invalidates the
     /// kernel's entries.
-    pub fn cache_names(&self, drop_in_kernel: DropInKernel) {
+    pub fn cache_names(&self, drop_in_kernel: InvalidateInKernel) {
         self.inner.masters.cache_names(drop_in_kernel);
     }
 
@@ -47,15 +47,15 @@ impl Client {
         let known = {
             let (mut names, now) = (cache.names(), boot_time());
             match names.look_up(now, directory, name) {
-                Leads::Nowhere => return Err(absent()),
-                Leads::To(inode) => names.attr(now, inode).cloned(),
-                Leads::Unknown => None,
+                NameLookup::Absent => return Err(absent()),
+                NameLookup::Found(inode) => names.attr(now, inode).cloned(),
+                NameLookup::Unknown => None,
             }
         };
         if let Some(known) = known {
             return Ok(known.into());
         }
-        if cache.names().shall_list(boot_time(), directory) {
+        if cache.names().should_list_after_miss(boot_time(), directory) {
             let client = self.clone();
             tokio::spawn(async move { client.list_for_cache(directory).await });
         }
@@ -67,9 +67,11 @@ impl Client {
     pub fn known_name(&self, directory: FileId, name: &[u8]) -> Option<Option<(Attr, u64)>> {
         let (mut names, now) = (self.name_cache()?.names(), boot_time());
         match names.look_up(now, directory, name) {
-            Leads::To(inode) => names.attr(now, inode).map(|known| Some((known.attr.clone(), known.read_ns))),
-            Leads::Nowhere => Some(None),
-            Leads::Unknown => None,
+            NameLookup::Found(inode) => {
+                names.attr(now, inode).map(|known| Some((known.attr.clone(), known.read_ns)))
+            }
+            NameLookup::Absent => Some(None),
+            NameLookup::Unknown => None,
         }
     }
 
@@ -91,21 +93,21 @@ impl Client {
         directory: FileId,
         name: Option<&[u8]>,
     ) -> Result<Option<CachedStat>> {
-        let asked = cache.ask();
+        let pending = cache.begin_lookup();
         let request = MasterRequest::Lookup { path };
-        let answer = self.inner.masters.ask_for_cache(request, &asked).await?;
+        let answer = self.inner.masters.ask_under_lease(request, &pending).await?;
         let (known, grant) = match answer {
             (MasterReply::AttrAndChunk { attr, chunk }, grant) => {
                 self.inner.last_chunks.remember(attr.file, chunk.as_ref());
                 let read_ns = grant.as_ref().map_or(0, |cache| cache.read_ns);
-                (Some(Known { attr, chunk, lacks_xattrs: false, read_ns }), grant)
+                (Some(CachedInode { attr, chunk, lacks_xattrs: false, read_ns }), grant)
             }
             (MasterReply::Refused { .. }, grant) => (None, grant),
             _ => return Err(Error::Unexpected("look")),
         };
         if let Some(CacheGrant { read_ns, may, .. }) = grant {
             let reply = LookupReply { inode: known.clone(), read_ns, may };
-            cache.names().on_answer(boot_time(), &asked, directory, name, reply);
+            cache.names().on_lookup_reply(boot_time(), &pending, directory, name, reply);
         }
         Ok(known.map(CachedStat::from))
     }
@@ -146,21 +148,21 @@ impl Client {
         after: &[u8],
         limit: u32,
     ) -> Result<(Vec<DirEntry>, bool)> {
-        let asked = cache.ask();
+        let pending = cache.begin_lookup();
         let request = MasterRequest::ListPlus { path: inode_path(directory), after: after.into(), limit };
-        let answer = self.inner.masters.ask_for_cache(request, &asked).await?;
+        let answer = self.inner.masters.ask_under_lease(request, &pending).await?;
         let (MasterReply::EntriesPlus { entries, more }, grant) = answer else {
             return Err(Error::Unexpected("look in"));
         };
         let read_ns = grant.as_ref().map_or(0, |cache| cache.read_ns);
         let known = |mut entry: EntryPlus| {
             self.inner.last_chunks.remember(entry.attr.file, entry.chunk.as_ref());
-            (std::mem::take(&mut entry.name), Known::listed(entry, read_ns))
+            (std::mem::take(&mut entry.name), CachedInode::listed(entry, read_ns))
         };
-        let entries: Vec<(Vec<u8>, Known)> = entries.into_iter().map(known).collect();
+        let entries: Vec<(Vec<u8>, CachedInode)> = entries.into_iter().map(known).collect();
         if let Some(CacheGrant { may, .. }) = grant {
             let page = ListingPage { after, entries: &entries, has_more: more, read_ns, may };
-            cache.names().on_page(boot_time(), &asked, directory, page);
+            cache.names().on_page(boot_time(), &pending, directory, page);
         }
         Ok((entries.into_iter().map(|(name, known)| dir_entry(name, known)).collect(), more))
     }
@@ -168,15 +170,16 @@ impl Client {
     /// For how long the kernel may use an answer that it gets now: a name, if any, and the attributes of the inode to which
     /// it leads. `read_ns` comes from `CachedStat` or `ExactStat`.
     pub fn kernel_times(&self, place: Option<NameRef>, inode: Option<FileId>, read_ns: u64) -> KernelTimes {
-        let told = self.name_cache().map(|cache| cache.names().tell(boot_time(), place, inode, read_ns));
-        told.unwrap_or_default()
+        let times =
+            self.name_cache().map(|cache| cache.names().on_kernel_reply(boot_time(), place, inode, read_ns));
+        times.unwrap_or_default()
     }
 
     /// Records that the kernel caches a name in a delegated directory up to `until`, or, without `name`, the
     /// attributes of `inode`.
-    pub fn tell_kernel(&self, directory: FileId, name: Option<&[u8]>, inode: FileId, until: Time) {
+    pub fn record_kernel_entry(&self, directory: FileId, name: Option<&[u8]>, inode: FileId, until: Time) {
         if let Some(cache) = self.name_cache() {
-            cache.names().tell_own(boot_time(), directory, name, inode, until);
+            cache.names().on_delegated_kernel_reply(boot_time(), directory, name, inode, until);
         }
     }
 
@@ -184,21 +187,21 @@ impl Client {
     pub async fn drop_in_kernel(&self, directories: &[FileId]) {
         let Some(cache) = self.name_cache() else { return };
         for directory in directories {
-            let drop = cache.names().told_in(boot_time(), *directory);
-            cache.clone().drop_own(drop).await;
+            let drop = cache.names().directory_invalidation(boot_time(), *directory);
+            cache.clone().invalidate_local(drop).await;
         }
     }
 
     /// A program has removed a name, and the kernel is about to learn that.
     pub fn has_removed(&self, name: &NameIn) {
         if let Some(cache) = self.name_cache() {
-            cache.names().removed(name);
+            cache.names().on_removed(name);
         }
     }
 
     /// Records a rename in the kernel. Returns whether the new name must be invalidated.
     pub fn has_moved(&self, from: &NameIn, to: &NameIn) -> bool {
-        self.name_cache().is_some_and(|cache| cache.names().moved(boot_time(), from, to))
+        self.name_cache().is_some_and(|cache| cache.names().on_renamed(boot_time(), from, to))
     }
 
     /// Whether an inode is known to have no extended attributes.
@@ -209,7 +212,7 @@ impl Client {
         self.name_cache().is_some_and(known)
     }
 
-    pub(crate) fn forget_known(&self, inode: FileId) {
+    pub(crate) fn evict_cached_inode(&self, inode: FileId) {
         if let Some(cache) = self.name_cache() {
             cache.names().forget(inode);
         }

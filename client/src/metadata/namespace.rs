@@ -41,7 +41,7 @@ impl Client {
     /// Renames a file or directory, atomically.
     pub async fn rename(&self, from: &[u8], to: &[u8], replace: bool) -> Result<()> {
         let change = Mutation::Rename { from: from.into(), to: to.into(), replace };
-        self.inner.masters.mutate_in_time(change).await.map(drop)
+        self.inner.masters.mutate_with_deadline(change).await.map(drop)
     }
 
     /// Renames a file or directory atomically. A file that is replaced goes into the trash, if all masters
@@ -51,13 +51,13 @@ impl Client {
             return self.rename(from, to, true).await;
         }
         let change = Mutation::Replace { from: from.into(), to: to.into() };
-        self.inner.masters.mutate_in_time(change).await.map(drop)
+        self.inner.masters.mutate_with_deadline(change).await.map(drop)
     }
 
     /// Moves a file or directory into the trash.
     pub async fn unlink(&self, path: &[u8], recursive: bool) -> Result<()> {
         let (path, only) = (path.into(), ExpectedKind::Anything);
-        self.inner.masters.mutate_in_time(Mutation::Unlink { path, recursive, only }).await.map(drop)
+        self.inner.masters.mutate_with_deadline(Mutation::Unlink { path, recursive, only }).await.map(drop)
     }
 
     /// Restores the newest entry of the trash that had this path.
@@ -69,7 +69,7 @@ impl Client {
     pub async fn trash(&self) -> Result<Vec<TrashEntry>> {
         let after = |last: Option<&TrashEntry>| last.map_or((0, FileId(0)), TrashEntry::key);
         let request = |last: Option<&_>| MasterRequest::Trash { after: after(last), limit: LIST_PAGE_MAX };
-        self.inner.masters.ask_pages(request, |reply| Ok((unpack!(reply, Trash, "trash")?, true))).await
+        self.inner.masters.fetch_all_pages(request, |reply| Ok((unpack!(reply, Trash, "trash")?, true))).await
     }
 
     /// Deletes everything in the trash for good. A file keeps its space for 20 seconds after its deletion, and for as long

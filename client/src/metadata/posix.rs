@@ -14,7 +14,7 @@ pub use client_core::write_behind::AttrChange as Changes;
 
 /// A change of names on behalf of `user`. `None` stands for a privileged user, who may also replace or remove
 /// files of others.
-fn by(user: Option<u32>, change: NameChange) -> Mutation {
+fn mutation_by_user(user: Option<u32>, change: NameChange) -> Mutation {
     match (user, change) {
         (Some(user), change) => Mutation::ByUser { user, change },
         (None, NameChange::Rename { from, to, replace }) => Mutation::Rename { from, to, replace },
@@ -92,13 +92,13 @@ impl Client {
     /// Exchanges two paths atomically. `user` is the acting user, or `None` if that is
     /// privileged.
     pub async fn exchange(&self, a: Vec<u8>, b: Vec<u8>, user: Option<u32>) -> Result<()> {
-        self.mutate(by(user, NameChange::Exchange { a, b })).await.map(drop)
+        self.mutate(mutation_by_user(user, NameChange::Exchange { a, b })).await.map(drop)
     }
 
     /// Removes a name: that of an empty directory, or of anything else. `user` is as in [`Self::exchange`]. Returns the attributes of the parent
     /// directory.
     pub async fn remove(&self, path: Vec<u8>, only: ExpectedKind, user: Option<u32>) -> Result<Attr> {
-        self.mutate_for_attr(by(user, NameChange::Unlink { path, only })).await
+        self.mutate_for_attr(mutation_by_user(user, NameChange::Unlink { path, only })).await
     }
 
     /// Renames atomically, and returns the attributes of the renamed inode. `user` is as in
@@ -110,7 +110,7 @@ impl Client {
         replace: bool,
         user: Option<u32>,
     ) -> Result<Attr> {
-        self.mutate_for_attr(by(user, NameChange::Rename { from, to, replace })).await
+        self.mutate_for_attr(mutation_by_user(user, NameChange::Rename { from, to, replace })).await
     }
 
     /// Changes attributes, and returns all of them.

@@ -11,13 +11,13 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, SystemTime};
 
 /// How long seals are batched, so that they share a flush of the masters' log.
-const GATHER: Duration = Duration::from_millis(100);
+const BATCH_DELAY: Duration = Duration::from_millis(100);
 /// Maximum number of seals that are under way.
-const AT_ONCE: usize = 128;
+const CONCURRENT_SEALS: usize = 128;
 /// Maximum number of queued seals. Further files stay unsealed.
 const WAITING_MAX: usize = 4096;
 /// A file that another client has left unsealed counts as complete when it has not changed for this long.
-const IDLE: Duration = Duration::from_secs(3600);
+const IDLE_AFTER: Duration = Duration::from_secs(3600);
 /// An idle file is queued only while the queue is shorter than this, which limits the rate of such seals.
 const IDLE_WAITING_MAX: usize = 64;
 
@@ -50,7 +50,7 @@ impl Client {
         let Some(chunk) = known.chunk.as_ref().filter(|_| attr.open.is_some() && attr.count == 1) else {
             return;
         };
-        let is_idle = attr.ctime_ns < super::length_reports::nanos(SystemTime::now() - IDLE);
+        let is_idle = attr.ctime_ns < super::length_reports::nanos(SystemTime::now() - IDLE_AFTER);
         if is_idle && attr.file.snapshot_and_file().0 == 0 {
             self.queue_seal(attr.file, &chunk.config, IDLE_WAITING_MAX);
         }
@@ -72,7 +72,7 @@ impl Client {
 
     async fn send_seals_in_rounds(self) {
         loop {
-            tokio::time::sleep(GATHER).await;
+            tokio::time::sleep(BATCH_DELAY).await;
             self.send_seals().await;
             let waiting = self.inner.seals.waiting();
             if waiting.is_empty() {
@@ -98,7 +98,7 @@ impl Client {
                 self.on_sealed(file, config.handle, length);
             }
         };
-        next.for_each_concurrent(AT_ONCE, seal).await;
+        next.for_each_concurrent(CONCURRENT_SEALS, seal).await;
     }
 
     /// Updates the name cache after a primary has reported a chunk as sealed.

@@ -1,6 +1,6 @@
 //! Lets a client take the place of one whose process has ended.
 
-use crate::chunk::writer::new_family;
+use crate::chunk::writer::random_writer_ids;
 use crate::metadata::length_reports::nanos;
 use crate::{Client, Result};
 use common::fence::WriterIds;
@@ -9,7 +9,7 @@ use common::{ClientId, Code, FileId, RequestId};
 use std::time::SystemTime;
 
 /// A request number higher than any that a client really uses.
-const BEYOND_ALL: u64 = 1 << 62;
+const FENCE_REQUEST_NUMBER: u64 = 1 << 62;
 
 impl Client {
     /// Calls `watcher` with the id under which this client changes metadata: now, and before each new id is
@@ -27,7 +27,7 @@ impl Client {
         watcher: impl Fn(WriterIds) -> T + Send + Sync + 'static,
     ) {
         self.inner.io.writer().watch(Box::new(move |ids| Box::new(watcher(ids))));
-        self.inner.io.writer().switch_to(ids.unwrap_or_else(new_family));
+        self.inner.io.writer().switch_to(ids.unwrap_or_else(random_writer_ids));
     }
 
     /// Makes the stores refuse each write of an ended client that is still on its way to them. Masters of earlier builds cannot
@@ -49,12 +49,12 @@ impl Client {
                 (RequestId { client: ended, seq }, Mutation::EndLocks { holder: ended });
             self.ask(MasterRequest::Mutate { request, lowest: seq, mutation })
         };
-        match skip_to(BEYOND_ALL).await {
+        match skip_to(FENCE_REQUEST_NUMBER).await {
             // The masters do not know the client, and would accept its first request as that of a new client.
             // So use up that number first.
             Err(error) if error.code() == Some(Code::Forgotten) => {
                 skip_to(1).await?;
-                skip_to(BEYOND_ALL).await.map(drop)
+                skip_to(FENCE_REQUEST_NUMBER).await.map(drop)
             }
             fenced => fenced.map(drop),
         }

@@ -6,7 +6,7 @@ use common::Feature;
 use std::time::{Duration, Instant};
 
 /// How often the masters are polled for their version.
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 impl Client {
     /// Waits until the masters have agreed on a state machine version with this feature, like `wait_for_rules`.
@@ -55,7 +55,7 @@ impl Client {
                 waits(&wanting);
                 last = wanting;
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -20,7 +20,7 @@ pub(super) fn set_length(info: &mut ObjectInfo, length: u64) {
 
 impl Bucket {
     /// Corrects the length of an object that was just looked up.
-    pub(super) async fn measure(&self, mut object: Object) -> Result<Object> {
+    pub(super) async fn with_exact_length(&self, mut object: Object) -> Result<Object> {
         if object.attr.open.is_some() {
             object.attr.length =
                 self.length_of(CachedStat::new(object.attr.clone(), object.chunk.clone())).await?;
@@ -31,7 +31,7 @@ impl Bucket {
 
     /// Corrects the lengths in a page. If a primary does not answer, the listing fails: programs copy as many bytes
     /// as it names, and then delete the original.
-    pub(super) async fn measure_page(&self, page: &mut ObjectPage, open: Vec<OpenItem>) -> Result<()> {
+    pub(super) async fn correct_lengths(&self, page: &mut ObjectPage, open: Vec<OpenItem>) -> Result<()> {
         let measure = |OpenItem { index, attr, chunk }| {
             let bucket = self.clone();
             async move { (index as usize, bucket.length_of(CachedStat::new(attr, chunk)).await) }

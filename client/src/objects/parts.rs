@@ -46,7 +46,7 @@ impl Bucket {
             MasterReply::Object(ObjectReply::Buckets(page)) => Ok((page, true)),
             _ => Err(Error::Unexpected("look for uploads")),
         };
-        let all = if_supported(self.client.inner.masters.ask_pages(request, page).await)?;
+        let all = if_supported(self.client.inner.masters.fetch_all_pages(request, page).await)?;
         let at = |id| BucketRef { path: inode_path(id), s3_key: self.at.s3_key };
         Ok(all.map(|all| all.into_iter().map(|id| (id, Bucket { at: at(id), ..self.clone() })).collect()))
     }
@@ -77,7 +77,7 @@ impl Bucket {
         let copy = self.copy_parts(key, upload, used).await?;
         let source = Source::CopiedParts { upload: upload.into(), file: copy.file, length: copy.length() };
         let info = self.put_from(key, source, put).await?;
-        copy.is_named();
+        copy.mark_named();
         Ok(info)
     }
 

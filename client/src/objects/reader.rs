@@ -72,8 +72,8 @@ impl Bucket {
     /// `Busy` if they may not describe that data.
     pub async fn describe_copy(&self, key: &[u8], source: Object) -> Result<Put> {
         let Object { info, attributes, .. } = source;
-        let is_described = info.tag.is_some() || !attributes.is_empty();
-        if is_described && self.data_state(key, &info).await? == DataState::Changed {
+        let has_object_metadata = info.tag.is_some() || !attributes.is_empty();
+        if has_object_metadata && self.data_state(key, &info).await? == DataState::Changed {
             let about = format!("{} was changed while it was copied", String::from_utf8_lossy(key));
             return Err(Refusal::new(Code::Busy, about).into());
         }

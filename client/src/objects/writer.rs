@@ -120,8 +120,9 @@ impl Staged {
             mtime_ns: nanos(SystemTime::now()),
             parents: true,
         };
-        let attr = unpack!(self.bucket.fenced(change).await?, Attr, "replace the contents of a file")?;
-        self.is_named();
+        let attr =
+            unpack!(self.bucket.mutate_or_fence(change).await?, Attr, "replace the contents of a file")?;
+        self.mark_named();
         Ok(attr)
     }
 
@@ -129,7 +130,7 @@ impl Staged {
         Source::File { file: self.file, length: self.length }
     }
 
-    pub(super) fn is_named(&self) {
+    pub(super) fn mark_named(&self) {
         self.has_key.store(true, Ordering::Relaxed);
     }
 }

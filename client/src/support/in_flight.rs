@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 /// A caller that missed a wake-up looks again after this time.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The unanswered requests of one client, in a window of bounded size.
 pub(crate) struct Requests {
@@ -40,9 +40,9 @@ impl Requests {
     }
 
     /// Chooses a new id after the server has forgotten the client.
-    pub fn forgotten(&self, request: RequestId) {
+    pub fn on_client_forgotten(&self, request: RequestId) {
         let mut session = self.counter.lock().expect("never poisoned");
-        session.begin_anew(request.client, ClientId(rand::random()));
+        session.change_client_id(request.client, ClientId(rand::random()));
         self.watcher.get().inspect(|watcher| watcher(session.client()));
     }
 
@@ -63,7 +63,7 @@ impl Requests {
                     return OpenRequest { requests: self, request: session.begin() };
                 }
             }
-            let _ = tokio::time::timeout(LOOK_AGAIN, room).await;
+            let _ = tokio::time::timeout(POLL_INTERVAL, room).await;
         }
     }
 }

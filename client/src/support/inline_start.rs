@@ -10,28 +10,28 @@ use tokio::runtime::Handle;
 type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Continues a future after its first step.
-struct Rest {
+struct Continuation {
     runtime: Handle,
     state: Mutex<State>,
 }
 
 enum State {
     /// The first step is running, and nothing has woken the future yet.
-    First,
+    FirstPoll,
     /// The future was woken during its first step.
     Woken,
     /// The future waits.
-    Waits(Task),
+    Pending(Task),
     /// The future is a task of the runtime.
     Spawned,
 }
 
-impl Wake for Rest {
-    fn wake(self: Arc<Rest>) {
+impl Wake for Continuation {
+    fn wake(self: Arc<Continuation>) {
         let mut state = self.state.lock().expect("never poisoned");
         *state = match std::mem::replace(&mut *state, State::Spawned) {
-            State::First | State::Woken => State::Woken,
-            State::Waits(task) => {
+            State::FirstPoll | State::Woken => State::Woken,
+            State::Pending(task) => {
                 self.runtime.spawn(task);
                 State::Spawned
             }
@@ -44,7 +44,7 @@ impl Wake for Rest {
 /// runtime when it is woken.
 pub fn begin(runtime: &Handle, future: impl Future<Output = ()> + Send + 'static) {
     let mut task: Task = Box::pin(future);
-    let rest = Arc::new(Rest { runtime: runtime.clone(), state: Mutex::new(State::First) });
+    let rest = Arc::new(Continuation { runtime: runtime.clone(), state: Mutex::new(State::FirstPoll) });
     let waker = Waker::from(rest.clone());
     let _entered = runtime.enter();
     if task.as_mut().poll(&mut Context::from_waker(&waker)) == Poll::Ready(()) {
@@ -52,7 +52,7 @@ pub fn begin(runtime: &Handle, future: impl Future<Output = ()> + Send + 'static
     }
     let mut state = rest.state.lock().expect("never poisoned");
     match *state {
-        State::First => *state = State::Waits(task),
+        State::FirstPoll => *state = State::Pending(task),
         _ => drop(runtime.spawn(task)),
     }
 }

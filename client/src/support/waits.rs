@@ -4,17 +4,17 @@ use std::fmt;
 use std::time::Duration;
 
 /// A wait longer than this is reported to the callback.
-const SOON: Duration = Duration::from_secs(1);
+const REPORT_AFTER: Duration = Duration::from_secs(1);
 
 /// Called with what the client waits for, such as "the masters 10.0.0.1:7000".
 type Callback = Box<dyn Fn(&dyn fmt::Display) + Send + Sync>;
 
 #[derive(Default)]
-pub(crate) struct Waits(Option<Callback>);
+pub(crate) struct WaitReporter(Option<Callback>);
 
-impl Waits {
-    pub fn with_callback(tell: impl Fn(&dyn fmt::Display) + Send + Sync + 'static) -> Waits {
-        Waits(Some(Box::new(tell)))
+impl WaitReporter {
+    pub fn with_callback(callback: impl Fn(&dyn fmt::Display) + Send + Sync + 'static) -> WaitReporter {
+        WaitReporter(Some(Box::new(callback)))
     }
 
     /// Does `work`, and reports `what` if it takes long.
@@ -22,11 +22,11 @@ impl Waits {
         // Box the future: every request's future contains it, and would copy it on each move.
         let mut work = Box::pin(work);
         async move {
-            let Some(tell) = &self.0 else { return work.await };
-            match tokio::time::timeout(SOON, &mut work).await {
+            let Some(callback) = &self.0 else { return work.await };
+            match tokio::time::timeout(REPORT_AFTER, &mut work).await {
                 Ok(done) => done,
                 Err(_) => {
-                    tell(&what);
+                    callback(&what);
                     work.await
                 }
             }
@@ -42,7 +42,7 @@ mod tests {
     #[tokio::test]
     async fn a_long_wait_is_reported_while_it_lasts() {
         let (send, mut told) = watch::channel(String::new());
-        let waits = Waits::with_callback(move |what| drop(send.send_replace(what.to_string())));
+        let waits = WaitReporter::with_callback(move |what| drop(send.send_replace(what.to_string())));
         waits.on("what is there", async {}).await;
         assert!(told.borrow().is_empty());
         // The second wait ends only after it was reported.

@@ -6,10 +6,10 @@ use client::objects::{Attributes as Stored, implied_content_type};
 use object_store::path::Path;
 use object_store::{Attribute, AttributeValue, Attributes, Error, Result};
 
-const START: &str = "user.s3.";
-/// After `START`, this stands for `x-amz-meta-`.
-const META: &str = "meta.";
-/// Maximum size of the names after `START`, and of the values.
+const XATTR_PREFIX: &str = "user.s3.";
+/// After `XATTR_PREFIX`, this stands for `x-amz-meta-`.
+const METADATA_PREFIX: &str = "meta.";
+/// Maximum size of the names after `XATTR_PREFIX`, and of the values.
 const BYTES_MAX: usize = 8 * 1024;
 /// Linux allows no longer names of attributes.
 const NAME_BYTES_MAX: usize = 255;
@@ -30,14 +30,16 @@ pub(crate) fn to_stored(path: &Path, attributes: &Attributes) -> Result<Stored> 
         let name = match (attribute, HEADERS.iter().find(|(known, _)| known == attribute)) {
             (Attribute::ContentType, _) if value == implied_content_type(path.as_ref()) => continue,
             (Attribute::StorageClass, _) if value == "STANDARD" => continue,
-            (Attribute::Metadata(name), _) => format!("{START}{META}{}", name.to_ascii_lowercase()),
-            (_, Some((_, header))) => format!("{START}{header}"),
+            (Attribute::Metadata(name), _) => {
+                format!("{XATTR_PREFIX}{METADATA_PREFIX}{}", name.to_ascii_lowercase())
+            }
+            (_, Some((_, header))) => format!("{XATTR_PREFIX}{header}"),
             (_, None) => {
                 let source = format!("{path}: Cairn has no {attribute:?} {value:?}").into();
                 return Err(Error::NotSupported { source });
             }
         };
-        bytes += name.len() - START.len() + value.len();
+        bytes += name.len() - XATTR_PREFIX.len() + value.len();
         if bytes > BYTES_MAX || name.len() > NAME_BYTES_MAX {
             return Err(generic(format!(
                 "{path}: attributes can have 8 KiB in all, and 242 bytes in a name"
@@ -53,8 +55,8 @@ pub(crate) fn to_stored(path: &Path, attributes: &Attributes) -> Result<Stored> 
 /// The attributes of the object at `path`.
 pub(crate) fn of_stored(path: &Path, stored: &Stored) -> Attributes {
     let attribute = |(name, value): &(Vec<u8>, Vec<u8>)| {
-        let name = str::from_utf8(name).ok()?.strip_prefix(START)?;
-        let attribute = match name.strip_prefix(META) {
+        let name = str::from_utf8(name).ok()?.strip_prefix(XATTR_PREFIX)?;
+        let attribute = match name.strip_prefix(METADATA_PREFIX) {
             Some(name) => Attribute::Metadata(name.to_owned().into()),
             None => HEADERS.into_iter().find(|(_, header)| *header == name)?.0,
         };

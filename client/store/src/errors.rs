@@ -16,7 +16,7 @@ pub(crate) fn generic(source: impl Into<Box<dyn std::error::Error + Send + Sync>
 }
 
 /// The error of a request about a path.
-pub(crate) fn about(path: impl ToString, error: client::Error) -> Error {
+pub(crate) fn path_error(path: impl ToString, error: client::Error) -> Error {
     let (path, code, source) = (path.to_string(), error.code(), Box::new(error));
     match code {
         Some(Code::NotFound | Code::NoBucket | Code::NoSuchFileId) => Error::NotFound { path, source },
@@ -28,7 +28,7 @@ pub(crate) fn about(path: impl ToString, error: client::Error) -> Error {
 
 /// Translates the error of a conditional change. Callers treat a failed precondition as a lost race, and
 /// retry. So only a refusal may map to it, never an unknown outcome.
-pub(crate) fn of_change(path: impl ToString, condition: Condition, error: client::Error) -> Error {
+pub(crate) fn conditional_error(path: impl ToString, condition: Condition, error: client::Error) -> Error {
     match (condition, error.code()) {
         (Condition::Absent, Some(Code::ConditionFailed)) => {
             Error::AlreadyExists { path: path.to_string(), source: error.into() }
@@ -36,7 +36,7 @@ pub(crate) fn of_change(path: impl ToString, condition: Condition, error: client
         (Condition::Is(_), Some(Code::ConditionFailed | Code::NotFound)) => {
             Error::Precondition { path: path.to_string(), source: error.into() }
         }
-        _ => about(path, error),
+        _ => path_error(path, error),
     }
 }
 
@@ -50,10 +50,10 @@ mod tests {
         let version = Version { file: common::FileId(7), ctime_ns: 1, length: 2 };
         for condition in [Condition::Absent, Condition::Is(version)] {
             let unknown = client::Error::Unknown { action: "put".into(), ms: 5, last: String::new() };
-            assert!(is_outcome_unknown(&of_change("a", condition, unknown)));
-            let refused = of_change("a", condition, Code::ConditionFailed.into());
+            assert!(is_outcome_unknown(&conditional_error("a", condition, unknown)));
+            let refused = conditional_error("a", condition, Code::ConditionFailed.into());
             assert!(matches!(refused, Error::AlreadyExists { .. } | Error::Precondition { .. }));
-            assert!(!is_outcome_unknown(&of_change("a", condition, Code::QuotaExceeded.into())));
+            assert!(!is_outcome_unknown(&conditional_error("a", condition, Code::QuotaExceeded.into())));
         }
     }
 }

@@ -27,7 +27,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use client::objects::{Bucket, Condition, Content, Deletion, Object, ObjectReader, Put, names_of_key};
 use client::{Code, FileKind};
-use errors::{about, generic, of_change};
+use errors::{conditional_error, generic, path_error};
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{
@@ -39,7 +39,7 @@ use std::fmt;
 use std::ops::Range;
 
 /// Ranges with a smaller gap between them are read as one, in bytes.
-const GAP_BYTES: u64 = 64 * 1024;
+const COALESCE_GAP_BYTES: u64 = 64 * 1024;
 /// Maximum number of paths that are taken from a stream for deletion at once.
 const DELETED_AT_ONCE: usize = 1000;
 
@@ -56,7 +56,7 @@ impl CairnStore {
         let directory = format!("/{}", directory.trim_matches('/'));
         let bucket = client.bucket(directory.as_bytes());
         client.wait_for_objects().await.map_err(generic)?;
-        bucket.stat(b"").await.map_err(|error| about(&directory, error))?;
+        bucket.stat(b"").await.map_err(|error| path_error(&directory, error))?;
         Ok(CairnStore { bucket, directory })
     }
 
@@ -71,7 +71,7 @@ impl CairnStore {
             Ok(object) if object.attr.kind != FileKind::File => Err(Code::NotFound.into()),
             found => found,
         };
-        found.map_err(|error| about(path, error))
+        found.map_err(|error| path_error(path, error))
     }
 
     async fn read(&self, path: &Path) -> Result<(Object, ObjectReader)> {
@@ -79,7 +79,7 @@ impl CairnStore {
             Ok((object, _)) if object.attr.kind != FileKind::File => Err(Code::NotFound.into()),
             found => found,
         };
-        found.map_err(|error| about(path, error))
+        found.map_err(|error| path_error(path, error))
     }
 
     async fn put_payload(&self, path: &Path, payload: PutPayload, put: Put) -> client::Result<PutResult> {
@@ -99,14 +99,14 @@ impl CairnStore {
         // A key that ends with `/` is an empty directory, and no path can name it.
         let items = self.bucket.list(prefix.as_bytes(), after, false);
         let files = items.try_filter(|item| std::future::ready(!item.key.ends_with('/')));
-        files.map(move |item| meta::of_listed(&item.map_err(|error| about(&prefix, error))?)).boxed()
+        files.map(move |item| meta::of_listed(&item.map_err(|error| path_error(&prefix, error))?)).boxed()
     }
 
     /// Deletes paths with as few requests as possible. Returns a result for each, in their order.
     async fn delete_all(self, paths: Vec<Result<Path>>) -> Vec<Result<Path>> {
         // One bad path must not fail the others.
         let checked = |path: Path| match names_of_key(key(&path)).err() {
-            Some(refusal) => Err(about(&path, refusal.into())),
+            Some(refusal) => Err(path_error(&path, refusal.into())),
             None => Ok(path),
         };
         let paths: Vec<_> = paths.into_iter().map(|path| path.and_then(checked)).collect();
@@ -115,8 +115,8 @@ impl CairnStore {
         let mut refusals = self.bucket.delete(deletions).await.map(Vec::into_iter);
         let mut result_of = |path: Path| match refusals.as_mut().map(|codes| codes.next().flatten()) {
             Ok(None) => Ok(path),
-            Ok(Some(code)) => Err(about(&path, common::Refusal::new(code, &path).into())),
-            Err(error) => Err(about(&path, error.clone())),
+            Ok(Some(code)) => Err(path_error(&path, common::Refusal::new(code, &path).into())),
+            Err(error) => Err(path_error(&path, error.clone())),
         };
         paths.into_iter().map(|path| path.and_then(&mut result_of)).collect()
     }
@@ -137,7 +137,7 @@ fn stream_of(path: &Path, reader: &ObjectReader, range: &Range<u64>) -> BoxStrea
     reader
         .stream(range.start, range.end - range.start)
         .fuse()
-        .map_err(move |error| about(&path, error))
+        .map_err(move |error| path_error(&path, error))
         .boxed()
 }
 
@@ -150,7 +150,7 @@ impl ObjectStore for CairnStore {
             PutMode::Update(expected) => Condition::Is(meta::expected_version(path, expected)?),
         };
         let put = Put { condition, tag: None, attributes: attributes::to_stored(path, &options.attributes)? };
-        self.put_payload(path, payload, put).await.map_err(|error| of_change(path, condition, error))
+        self.put_payload(path, payload, put).await.map_err(|error| conditional_error(path, condition, error))
     }
 
     async fn put_multipart_opts(
@@ -159,7 +159,7 @@ impl ObjectStore for CairnStore {
         options: PutMultipartOptions,
     ) -> Result<Box<dyn MultipartUpload>> {
         let put = Put { attributes: attributes::to_stored(path, &options.attributes)?, ..Put::default() };
-        self.bucket.stat_to_write(key(path)).await.map_err(|error| about(path, error))?;
+        self.bucket.stat_to_write(key(path)).await.map_err(|error| path_error(path, error))?;
         Ok(Box::new(upload::Upload::begin(self.bucket.clone(), path.clone(), put)))
     }
 
@@ -193,7 +193,7 @@ impl ObjectStore for CairnStore {
         let read = |range: Range<u64>| {
             collect_bytes(stream_of(path, &reader, &range), Some(range.end - range.start))
         };
-        coalesce_ranges(&ranges, read, GAP_BYTES).await
+        coalesce_ranges(&ranges, read, COALESCE_GAP_BYTES).await
     }
 
     fn delete_stream(&self, paths: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
@@ -218,7 +218,7 @@ impl ObjectStore for CairnStore {
         let prefix = directory_key(prefix);
         let mut items = self.bucket.list(prefix.as_bytes(), b"", true).boxed();
         let (mut common_prefixes, mut objects) = (vec![], vec![]);
-        while let Some(item) = items.try_next().await.map_err(|error| about(&prefix, error))? {
+        while let Some(item) = items.try_next().await.map_err(|error| path_error(&prefix, error))? {
             if item.is_prefix {
                 common_prefixes.push(Path::parse(&item.key)?);
             } else if !item.key.ends_with('/') {
@@ -241,7 +241,7 @@ impl ObjectStore for CairnStore {
             let put = Put { condition, ..self.bucket.describe_copy(key(from), object).await? };
             self.bucket.put(key(to), Content::Staged(&writer.finish().await?), put).await
         };
-        copy.await.map(drop).map_err(|error| of_change(to, condition, error))
+        copy.await.map(drop).map_err(|error| conditional_error(to, condition, error))
     }
 
     async fn rename_opts(&self, from: &Path, to: &Path, options: RenameOptions) -> Result<()> {
@@ -251,8 +251,8 @@ impl ObjectStore for CairnStore {
         };
         match self.bucket.put(key(to), Content::Moved(key(from)), Put { condition, ..Put::default() }).await {
             Ok(_) => Ok(()),
-            Err(error) if error.code() == Some(Code::NotFound) => Err(about(from, error)),
-            Err(error) => Err(of_change(to, condition, error)),
+            Err(error) if error.code() == Some(Code::NotFound) => Err(path_error(from, error)),
+            Err(error) => Err(conditional_error(to, condition, error)),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Uploads in parts. The parts are written one after another into one file without a name, so they can have any
 //! size, and the object has whole chunks.
 
-use crate::errors::{about, generic};
+use crate::errors::{generic, path_error};
 use crate::{key, meta};
 use async_trait::async_trait;
 use client::objects::{Bucket, Content, ObjectWriter, Put, Staged};
@@ -80,7 +80,9 @@ impl MultipartUpload for Upload {
             // If the task has ended, `written` fails.
             let _ = running.parts.send((data, waiting));
         }
-        Box::pin(async move { written.await.map_err(|_| ended(&path))?.map_err(|error| about(&path, error)) })
+        Box::pin(
+            async move { written.await.map_err(|_| ended(&path))?.map_err(|error| path_error(&path, error)) },
+        )
     }
 
     async fn complete(&mut self) -> Result<PutResult> {
@@ -88,9 +90,9 @@ impl MultipartUpload for Upload {
         let Running { put, parts, mut task } = self.running.take().ok_or_else(|| ended(path))?;
         drop(parts);
         let staged = task.join_next().await.expect("one task was spawned").map_err(generic)?;
-        let staged = staged.map_err(|error| about(path, error))?;
+        let staged = staged.map_err(|error| path_error(path, error))?;
         let info = bucket.put(key(path), Content::Staged(&staged), put).await;
-        Ok(meta::put_result(&info.map_err(|error| about(path, error))?))
+        Ok(meta::put_result(&info.map_err(|error| path_error(path, error))?))
     }
 
     async fn abort(&mut self) -> Result<()> {

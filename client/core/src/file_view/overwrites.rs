@@ -14,14 +14,14 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 /// A buffered write reaches the mount within this time, so older reads may be forgotten.
-const READS_KEPT: Span = Span::from_ms(50);
+const READ_HISTORY: Span = Span::from_ms(50);
 /// The thread id in requests from threads that are invisible to the mount.
 const UNKNOWN_THREAD: u32 = 0;
 
 /// The overwrites of one file that are in progress, and the page reads that may have overtaken a write.
 #[derive(Debug, Default)]
 pub(super) struct Overwrites {
-    begun: u64,
+    last_number: u64,
     /// The writes in progress, oldest first.
     running: Vec<RunningWrite>,
     /// The reads since the last buffered write. The kernel sends one buffered write at a time.
@@ -55,7 +55,7 @@ pub struct Overwrite {
     /// The range in which cached pages may be stale.
     range: Range<u64>,
     /// The `Pages::mark` up to which the pages in `range` have been invalidated.
-    dropped: u64,
+    invalidated: u64,
 }
 
 /// A buffered write that a read may have overtaken, so that its pages must be invalidated.
@@ -74,7 +74,7 @@ fn overlap(one: &Range<u64>, other: &Range<u64>) -> Option<Range<u64>> {
 
 impl Overwrites {
     pub fn add_read(&mut self, now: Time, range: Range<u64>, thread: u32, mark: u64) {
-        self.reads.drain(..self.reads.partition_point(|read| now.since(read.began) > READS_KEPT));
+        self.reads.drain(..self.reads.partition_point(|read| now.since(read.began) > READ_HISTORY));
         self.reads.push_back(PageRead { range, thread, began: now, mark, is_written_back: false });
     }
 
@@ -84,34 +84,35 @@ impl Overwrites {
     }
 
     fn begin(&mut self, range: Range<u64>, data: Option<Bytes>) -> u64 {
-        self.begun += 1;
-        self.running.push(RunningWrite { number: self.begun, range, data });
-        self.begun
+        self.last_number += 1;
+        self.running.push(RunningWrite { number: self.last_number, range, data });
+        self.last_number
     }
 }
 
 impl FileView {
     /// Whether the kernel may have pages that a direct write at this offset makes stale.
     pub fn has_pages_from(&self, offset: u64) -> bool {
-        offset < self.visible && self.pages.has_any()
+        offset < self.visible_length && self.pages.has_any()
     }
 
     /// Registers a direct write; without `data` it writes zeros. Returns `None` for a write beyond the end of
     /// the file, since the kernel writes nothing back there.
     pub fn begin_overwrite(&mut self, range: Range<u64>, data: Option<Bytes>) -> Option<Overwrite> {
-        let number = (range.start < self.visible).then(|| self.overwrites.begin(range.clone(), data))?;
-        Some(Overwrite { number, range, dropped: self.pages.dropped_mark() })
+        let number =
+            (range.start < self.visible_length).then(|| self.overwrites.begin(range.clone(), data))?;
+        Some(Overwrite { number, range, invalidated: self.pages.invalidated_mark() })
     }
 
     /// Checks whether a page read may have overtaken a buffered write that has just become visible. Reads by
     /// the writing thread itself cannot have.
     pub fn check_buffered(&mut self, offset: u64, data: &[u8], thread: u32) -> Option<Overtaken> {
-        let (range, dropped) = (offset..offset + data.len() as u64, self.pages.dropped_mark());
+        let (range, invalidated) = (offset..offset + data.len() as u64, self.pages.invalidated_mark());
         let (mut stale, mut must_repeat) = (range.end..range.start, false);
         for read in self.overwrites.reads.drain(..) {
             if let Some(both) = overlap(&read.range, &range)
                 && (read.thread != thread || thread == UNKNOWN_THREAD)
-                && (read.mark > dropped || read.is_written_back)
+                && (read.mark > invalidated || read.is_written_back)
             {
                 stale = stale.start.min(both.start)..stale.end.max(both.end);
                 must_repeat |= read.is_written_back;
@@ -121,13 +122,13 @@ impl FileView {
             return None;
         }
         let number = self.overwrites.begin(range, Some(Bytes::copy_from_slice(data)));
-        Some(Overtaken { write: Overwrite { number, range: stale, dropped: 0 }, must_repeat })
+        Some(Overtaken { write: Overwrite { number, range: stale, invalidated: 0 }, must_repeat })
     }
 
     /// The range of pages that the caller must now invalidate for this write, if any.
     pub fn must_drop_for(&self, write: &mut Overwrite) -> Option<Range<u64>> {
         let mark = self.pages.mark();
-        (std::mem::replace(&mut write.dropped, mark) < mark).then(|| write.range.clone())
+        (std::mem::replace(&mut write.invalidated, mark) < mark).then(|| write.range.clone())
     }
 
     /// Unregisters a write, once no cached page is older than the write.

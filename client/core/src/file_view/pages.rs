@@ -18,11 +18,11 @@ pub struct Version {
 /// reaches the mount. So an invalidation removes the pages of all earlier requests.
 #[derive(Debug, Default)]
 pub(super) struct Pages {
-    /// How many requests have filled pages. `dropped` counts the requests before the last full invalidation.
+    /// How many requests have filled pages. `invalidated` counts the requests before the last full invalidation.
     filled: u64,
-    dropped: u64,
+    invalidated: u64,
     /// How many requests came before the latest invalidation of the file's last page.
-    dropped_last: u64,
+    last_page_invalidated: u64,
     /// No cached page is older than this version.
     version: Option<Version>,
 }
@@ -33,35 +33,35 @@ impl Pages {
     }
 
     pub fn has_any(&self) -> bool {
-        self.filled > self.dropped
+        self.filled > self.invalidated
     }
 
     /// Whether the kernel may have the page with the end of the file.
-    pub fn may_have_last(&self) -> bool {
-        self.filled > self.dropped.max(self.dropped_last)
+    pub fn may_have_last_page(&self) -> bool {
+        self.filled > self.invalidated.max(self.last_page_invalidated)
     }
 
-    pub fn dropped_last(&mut self, mark: u64) {
-        self.dropped_last = self.dropped_last.max(mark);
+    pub fn last_page_invalidated(&mut self, mark: u64) {
+        self.last_page_invalidated = self.last_page_invalidated.max(mark);
     }
 
-    /// The current fill count. Take it when an invalidation begins, and pass it to `dropped` or
-    /// `dropped_last` afterwards.
+    /// The current fill count. Take it when an invalidation begins, and pass it to `invalidated` or
+    /// `last_page_invalidated` afterwards.
     pub fn mark(&self) -> u64 {
         self.filled
     }
 
     /// The mark of the last full invalidation.
-    pub fn dropped_mark(&self) -> u64 {
-        self.dropped
+    pub fn invalidated_mark(&self) -> u64 {
+        self.invalidated
     }
 
-    pub fn dropped(&mut self, mark: u64) {
-        self.dropped = self.dropped.max(mark);
+    pub fn invalidated(&mut self, mark: u64) {
+        self.invalidated = self.invalidated.max(mark);
     }
 
     /// Whether no page is older than this version. `None` stands for data that changes without a new version.
-    pub fn are_of(&self, version: Option<Version>) -> bool {
+    pub fn match_version(&self, version: Option<Version>) -> bool {
         version.is_some() && version == self.version
     }
 

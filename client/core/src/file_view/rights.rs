@@ -9,45 +9,47 @@ pub type Rights = (u32, u32, u32);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Delivery {
     /// A notification may have made the kernel ignore the reply.
-    Voided,
-    OnItsWay,
+    MaybeIgnored,
+    InFlight,
     /// The kernel has sent another request since the reply, or the reply introduced the inode.
     #[default]
-    Taken,
+    Accepted,
 }
 
 /// The mode and owner in the last reply to the kernel, and whether the kernel has accepted them.
 #[derive(Debug, Default)]
-pub(super) struct ToldRights {
+pub(super) struct KernelPermissions {
     rights: Option<Rights>,
     delivery: Delivery,
     /// When a notification last began or ended.
-    notified: Time,
+    notified_at: Time,
 }
 
-impl ToldRights {
+impl KernelPermissions {
     /// Records a reply to a request that the kernel sent before `asked`.
     pub fn on_answer(&mut self, rights: Rights, asked: Time) {
-        if self.rights.replace(rights).is_some_and(|last| last != rights) || self.delivery == Delivery::Voided
+        if self.rights.replace(rights).is_some_and(|last| last != rights)
+            || self.delivery == Delivery::MaybeIgnored
         {
-            self.delivery = if asked > self.notified { Delivery::OnItsWay } else { Delivery::Voided };
+            self.delivery =
+                if asked > self.notified_at { Delivery::InFlight } else { Delivery::MaybeIgnored };
         }
     }
 
     pub fn on_request(&mut self) {
-        if self.delivery == Delivery::OnItsWay {
-            self.delivery = Delivery::Taken;
+        if self.delivery == Delivery::InFlight {
+            self.delivery = Delivery::Accepted;
         }
     }
 
     pub fn on_notification(&mut self, now: Time) {
-        self.notified = now;
-        if self.delivery == Delivery::OnItsWay {
-            self.delivery = Delivery::Voided;
+        self.notified_at = now;
+        if self.delivery == Delivery::InFlight {
+            self.delivery = Delivery::MaybeIgnored;
         }
     }
 
     pub fn are_known(&self, rights: Rights) -> bool {
-        self.rights.is_none_or(|last| last == rights) && self.delivery == Delivery::Taken
+        self.rights.is_none_or(|last| last == rights) && self.delivery == Delivery::Accepted
     }
 }

@@ -13,15 +13,15 @@ fn version(length: u64) -> Option<Version> {
     Some(Version { times: (1, 1), length, serial: Serial(length) })
 }
 
-fn actions(view: &mut FileView, mut showing: Showing) -> Vec<Action> {
-    std::iter::from_fn(|| view.advance(at(1), &mut showing)).collect()
+fn actions(view: &mut FileView, mut refresh: KernelRefresh) -> Vec<Action> {
+    std::iter::from_fn(|| view.advance(at(1), &mut refresh)).collect()
 }
 
 /// A program opens or locks the file, and has measured this length within a millisecond from this time on.
 fn catch_up(view: &mut FileView, ms: u64, length: u64) -> Vec<Action> {
     let found = found(length, Age::Fresh(at(ms)));
     assert!(view.learn(at(ms + 1), at(ms), &found));
-    actions(view, Showing::of_version(found, version(length)))
+    actions(view, KernelRefresh::of_version(found, version(length)))
 }
 
 /// A file that a program has opened for writing, and has read.
@@ -54,7 +54,7 @@ fn pages_are_dropped_before_the_length_grows() {
     let longer = found(150, Age::Fresh(at(10)));
     assert_eq!(view.answer(at(11), &longer), Answer { length: 100, may_keep: false }, "a lookup cannot wait");
     let wanted = [Action::DropPages, Action::ReadByte(149), Action::StoreByte(149)];
-    assert_eq!(actions(&mut view, Showing::of_length()), wanted);
+    assert_eq!(actions(&mut view, KernelRefresh::of_length()), wanted);
     assert_eq!(view.answer(at(12), &longer), Answer { length: 150, may_keep: true });
 }
 
@@ -91,12 +91,12 @@ fn no_byte_is_stored_that_a_program_here_may_have_written() {
 
 #[test]
 fn no_byte_is_stored_after_a_truncation() {
-    let (mut view, mut showing) = (read_file(100), Showing::of_length());
+    let (mut view, mut refresh) = (read_file(100), KernelRefresh::of_length());
     view.answer(at(11), &found(150, Age::Fresh(at(10))));
-    assert_eq!(view.advance(at(1), &mut showing), Some(Action::DropPages));
-    assert_eq!(view.advance(at(1), &mut showing), Some(Action::ReadByte(149)));
+    assert_eq!(view.advance(at(1), &mut refresh), Some(Action::DropPages));
+    assert_eq!(view.advance(at(1), &mut refresh), Some(Action::ReadByte(149)));
     view.truncated(at(13), at(12), 20);
-    assert_eq!(view.advance(at(1), &mut showing), None);
+    assert_eq!(view.advance(at(1), &mut refresh), None);
     assert_eq!(view.answer(at(14), &found(150, Age::Fresh(at(10)))).length, 20);
 }
 
@@ -120,23 +120,23 @@ fn a_check_of_permissions_gets_new_rights_before_a_new_length() {
     view.answer(at(5), &found(100, Age::Fresh(at(4))));
     let secret = Measured { rights: (0, 0, 0), ..found(150, Age::Fresh(at(10))) };
     assert!(view.learn(at(11), at(10), &secret));
-    assert_eq!(view.needs_showing(&secret), ShowingNeed::IfLengthIsWanted);
+    assert_eq!(view.needs_refresh(&secret), Invalidation::IfLengthIsWanted);
     assert_eq!(view.answer(at(11), &secret), Answer { length: 100, may_keep: false });
     assert!(view.learn(at(12), at(10), &secret));
-    assert_eq!(view.needs_showing(&secret), ShowingNeed::Yes);
+    assert_eq!(view.needs_refresh(&secret), Invalidation::Needed);
 }
 
 #[test]
-fn rights_that_follow_a_notification_do_not_count_as_told() {
+fn rights_that_follow_a_notification_do_not_count_as_delivered() {
     let mut view = read_file(100);
     view.answer(at(5), &found(100, Age::Fresh(at(4))));
     let secret = |length, ms| Measured { rights: (0, 0, 0), ..found(length, Age::Fresh(at(ms))) };
     assert!(view.learn(at(11), at(10), &secret(150, 10)));
-    let mut showing = Showing::of_length();
-    while view.advance(at(12), &mut showing).is_some() {}
+    let mut refresh = KernelRefresh::of_length();
+    while view.advance(at(12), &mut refresh).is_some() {}
     assert_eq!(view.answer(at(13), &secret(150, 10)).length, 150);
     assert!(view.learn(at(21), at(20), &secret(200, 20)));
-    assert_eq!(view.needs_showing(&secret(200, 20)), ShowingNeed::IfLengthIsWanted);
+    assert_eq!(view.needs_refresh(&secret(200, 20)), Invalidation::IfLengthIsWanted);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use common::wire::path::Route;
 
 /// The names and inodes that a mutation affects, as far as the request shows. Lookups of these bypass the
 /// cache while the mutation is in flight. The masters' reply lists any further effects.
-pub fn concerned(mutation: &Mutation) -> (Vec<NameIn>, Vec<FileId>) {
+pub fn affected_entries(mutation: &Mutation) -> (Vec<NameIn>, Vec<FileId>) {
     let (mut names, mut inodes) = (vec![], vec![]);
     let mut path = |path: &[u8]| {
         if let Ok(Route { from, names: its }) = Route::of(path) {

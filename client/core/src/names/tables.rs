@@ -11,14 +11,14 @@ use std::ops::Bound;
 /// With more names or inodes than this (about 50 MB), the cache is cleared.
 const NODES_MAX: usize = 200_000;
 /// The size of the cache is checked after this many insertions.
-const COUNT_EVERY: usize = 1024;
+const SIZE_CHECK_INTERVAL: usize = 1024;
 /// Maximum size of `Tables::changes`. On overflow, the time of the latest change applies to all names and
 /// inodes.
 const CHANGES_MAX: usize = 4096;
 
 /// An inode as the masters have reported it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Known {
+pub struct CachedInode {
     /// The attributes. The length of a file whose last chunk is open may be out of date.
     pub attr: Attr,
     /// For a file: its last chunk, if that is open or the only one.
@@ -29,19 +29,19 @@ pub struct Known {
     pub read_ns: u64,
 }
 
-impl Known {
+impl CachedInode {
     /// Converts an entry of a directory listing.
-    pub fn listed(entry: EntryPlus, read_ns: u64) -> Known {
+    pub fn listed(entry: EntryPlus, read_ns: u64) -> CachedInode {
         let EntryPlus { name: _, attr, chunk, has_xattrs } = entry;
-        Known { attr, chunk, lacks_xattrs: !has_xattrs, read_ns }
+        CachedInode { attr, chunk, lacks_xattrs: !has_xattrs, read_ns }
     }
 }
 
 /// The result of looking a name up in the cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Leads {
-    To(FileId),
-    Nowhere,
+pub enum NameLookup {
+    Found(FileId),
+    Absent,
     /// A cache miss: the masters have to look the name up.
     Unknown,
 }
@@ -51,18 +51,18 @@ pub(super) struct Directory {
     /// The lease attempt (`Names::attempt`) under which the directory is registered with the masters.
     pub attempt: u64,
     /// The generation of this table. Cached attributes are valid only while they carry the same generation.
-    table: u64,
-    names: BTreeMap<Vec<u8>, Leads>,
+    generation: u64,
+    names: BTreeMap<Vec<u8>, NameLookup>,
     /// How far the directory was listed. In that range, a name without an entry does not exist.
     listed: Option<Listed>,
     /// The number of cache misses since the directory was last listed.
-    asked: usize,
-    pub used: Time,
+    misses: usize,
+    pub last_used: Time,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Listed {
-    To(Vec<u8>),
+    UpTo(Vec<u8>),
     All,
 }
 
@@ -70,28 +70,28 @@ impl Directory {
     fn is_listed(&self, name: &[u8]) -> bool {
         match &self.listed {
             None => false,
-            Some(Listed::To(last)) => name <= &last[..],
+            Some(Listed::UpTo(last)) => name <= &last[..],
             Some(Listed::All) => true,
         }
     }
 
-    fn leads(&self, name: &[u8]) -> Leads {
+    fn look_up(&self, name: &[u8]) -> NameLookup {
         match self.names.get(name) {
-            Some(leads) => *leads,
-            None if self.is_listed(name) => Leads::Nowhere,
-            None => Leads::Unknown,
+            Some(entry) => *entry,
+            None if self.is_listed(name) => NameLookup::Absent,
+            None => NameLookup::Unknown,
         }
     }
 
-    fn set(&mut self, name: &[u8], leads: Leads) {
+    fn set(&mut self, name: &[u8], entry: NameLookup) {
         // Store no entry if `look_up` gives the same result without it.
         let is_default = match self.is_listed(name) {
-            true => leads == Leads::Nowhere,
-            false => leads == Leads::Unknown,
+            true => entry == NameLookup::Absent,
+            false => entry == NameLookup::Unknown,
         };
         match is_default {
             true => _ = self.names.remove(name),
-            false => _ = self.names.insert(name.to_vec(), leads),
+            false => _ = self.names.insert(name.to_vec(), entry),
         }
     }
 }
@@ -100,8 +100,8 @@ impl Directory {
 struct Node {
     /// The registered directory with which the attributes are cached, and the generation of its table.
     directory: FileId,
-    table: u64,
-    known: Known,
+    generation: u64,
+    known: CachedInode,
     /// When the cached link count expires.
     until: Time,
 }
@@ -124,24 +124,24 @@ impl Tables {
     // --- answers ---------------------------------------------------------------------------------
 
     /// Looks a name up, if the directory is registered under this lease attempt.
-    pub fn leads(&mut self, now: Time, attempt: u64, directory: FileId, name: &[u8]) -> Leads {
+    pub fn look_up(&mut self, now: Time, attempt: u64, directory: FileId, name: &[u8]) -> NameLookup {
         match self.directories.get_mut(&directory).filter(|known| known.attempt == attempt) {
             Some(known) => {
-                known.used = now;
-                known.leads(name)
+                known.last_used = now;
+                known.look_up(name)
             }
-            None => Leads::Unknown,
+            None => NameLookup::Unknown,
         }
     }
 
     /// A cached inode, the directory with which it is cached, and its expiry time.
-    pub fn node(&mut self, now: Time, attempt: u64, inode: FileId) -> Option<(&Known, FileId, Time)> {
+    pub fn node(&mut self, now: Time, attempt: u64, inode: FileId) -> Option<(&CachedInode, FileId, Time)> {
         let node = self.nodes.get(&inode).filter(|node| now < node.until)?;
         let home = self.directories.get_mut(&node.directory)?;
-        if home.attempt != attempt || home.table != node.table {
+        if home.attempt != attempt || home.generation != node.generation {
             return None;
         }
-        home.used = now;
+        home.last_used = now;
         Some((&node.known, node.directory, node.until))
     }
 
@@ -163,12 +163,12 @@ impl Tables {
             return None;
         }
         let mut page = vec![];
-        for (name, leads) in known.names.range::<[u8], _>((Bound::Excluded(after), Bound::Unbounded)) {
-            match leads {
-                Leads::Unknown if !Mutant::ListedWithoutDropped.on() => return None,
-                Leads::To(_) if page.len() == limit => return Some((page, true)),
-                Leads::To(inode) => page.push((name.clone(), *inode)),
-                Leads::Nowhere | Leads::Unknown => {}
+        for (name, entry) in known.names.range::<[u8], _>((Bound::Excluded(after), Bound::Unbounded)) {
+            match entry {
+                NameLookup::Unknown if !Mutant::ListedWithoutDropped.on() => return None,
+                NameLookup::Found(_) if page.len() == limit => return Some((page, true)),
+                NameLookup::Found(inode) => page.push((name.clone(), *inode)),
+                NameLookup::Absent | NameLookup::Unknown => {}
             }
         }
         Some((page, false))
@@ -177,14 +177,16 @@ impl Tables {
     /// The inodes of a directory's cached entries.
     pub fn inodes_in(&self, directory: FileId) -> Vec<FileId> {
         let names = self.directories.get(&directory).into_iter().flat_map(|known| known.names.values());
-        names.filter_map(|leads| if let Leads::To(inode) = leads { Some(*inode) } else { None }).collect()
+        names
+            .filter_map(|entry| if let NameLookup::Found(inode) = entry { Some(*inode) } else { None })
+            .collect()
     }
 
     /// Counts a cache miss. Returns the number of misses since the directory was last listed.
-    pub fn asks(&mut self, directory: FileId) -> usize {
+    pub fn count_miss(&mut self, directory: FileId) -> usize {
         self.directories.get_mut(&directory).map_or(0, |known| {
-            known.asked += 1;
-            known.asked
+            known.misses += 1;
+            known.misses
         })
     }
 
@@ -199,12 +201,12 @@ impl Tables {
         self.directories.entry(directory).or_insert_with(|| {
             self.last += 1;
             let (names, listed) = (BTreeMap::new(), None);
-            Directory { attempt, table: self.last, names, listed, asked: 0, used: now }
+            Directory { attempt, generation: self.last, names, listed, misses: 0, last_used: now }
         })
     }
 
     /// Whether an answer that was read at this log time contains the last change.
-    fn is_new(&self, directory: FileId, name: Option<&[u8]>, read_ns: u64) -> bool {
+    fn is_fresh(&self, directory: FileId, name: Option<&[u8]>, read_ns: u64) -> bool {
         let changed = self.changes.get(&(directory, name.map(<[u8]>::to_vec)));
         Mutant::LateAnswerKept.on() || read_ns >= changed.copied().unwrap_or(self.changed_ns)
     }
@@ -218,20 +220,20 @@ impl Tables {
         inode: Option<FileId>,
         read_ns: u64,
     ) {
-        if self.is_new(directory, Some(name), read_ns) {
-            let leads = inode.map_or(Leads::Nowhere, Leads::To);
-            self.directory(now, attempt, directory).set(name, leads);
-            self.count(1);
+        if self.is_fresh(directory, Some(name), read_ns) {
+            let entry = inode.map_or(NameLookup::Absent, NameLookup::Found);
+            self.directory(now, attempt, directory).set(name, entry);
+            self.enforce_size_limit(1);
         }
     }
 
-    pub fn add_node(&mut self, now: Time, attempt: u64, home: FileId, known: Known, until: Time) {
+    pub fn add_node(&mut self, now: Time, attempt: u64, home: FileId, known: CachedInode, until: Time) {
         let inode = known.attr.file;
         let is_newer = self.nodes.get(&inode).is_none_or(|node| node.known.read_ns <= known.read_ns);
-        if is_newer && self.is_new(inode, None, known.read_ns) {
-            let table = self.directory(now, attempt, home).table;
-            self.nodes.insert(inode, Node { directory: home, table, known, until });
-            self.count(1);
+        if is_newer && self.is_fresh(inode, None, known.read_ns) {
+            let generation = self.directory(now, attempt, home).generation;
+            self.nodes.insert(inode, Node { directory: home, generation, known, until });
+            self.enforce_size_limit(1);
         }
     }
 
@@ -264,21 +266,23 @@ impl Tables {
             return;
         }
         let known = self.directory(now, attempt, directory);
-        known.asked = 0;
-        let before: Vec<(Vec<u8>, Leads)> =
-            changed.iter().map(|name| (name.clone(), known.leads(name))).collect();
+        known.misses = 0;
+        let before: Vec<(Vec<u8>, NameLookup)> =
+            changed.iter().map(|name| (name.clone(), known.look_up(name))).collect();
         let old: Vec<Vec<u8>> = known.names.range(range).map(|(name, _)| name.clone()).collect();
         old.iter().for_each(|name| _ = known.names.remove(name));
-        let goes_on = after.is_empty() || known.is_listed(after);
+        let is_contiguous = after.is_empty() || known.is_listed(after);
         match end {
-            Bound::Unbounded if goes_on => known.listed = Some(Listed::All),
-            Bound::Included(last) if goes_on && !known.is_listed(&last) => {
-                known.listed = Some(Listed::To(last))
+            Bound::Unbounded if is_contiguous => known.listed = Some(Listed::All),
+            Bound::Included(last) if is_contiguous && !known.is_listed(&last) => {
+                known.listed = Some(Listed::UpTo(last))
             }
             _ => {}
         }
-        known.names.extend(entries.iter().map(|(name, known)| (name.clone(), Leads::To(known.attr.file))));
-        before.into_iter().for_each(|(name, leads)| known.set(&name, leads));
+        known
+            .names
+            .extend(entries.iter().map(|(name, known)| (name.clone(), NameLookup::Found(known.attr.file))));
+        before.into_iter().for_each(|(name, entry)| known.set(&name, entry));
         // A file that is being overwritten in place changes its data without changing its attributes.
         let is_steady = |attr: &Attr| attr.kind != FileKind::File || attr.device & OVERWRITING == 0;
         let has_home = |attr: &Attr| attr.kind != FileKind::Directory && is_steady(attr);
@@ -288,12 +292,12 @@ impl Tables {
                 self.add_node(now, attempt, home, known.clone(), until);
             }
         }
-        self.count(entries.len());
+        self.enforce_size_limit(entries.len());
     }
 
-    fn count(&mut self, added: usize) {
+    fn enforce_size_limit(&mut self, added: usize) {
         self.added += added;
-        if self.added >= COUNT_EVERY {
+        if self.added >= SIZE_CHECK_INTERVAL {
             self.added = 0;
             let names: usize = self.directories.values().map(|known| known.names.len()).sum();
             if names.max(self.nodes.len()) > NODES_MAX {
@@ -306,11 +310,11 @@ impl Tables {
 
     /// Invalidates a name or, without `name`, the attributes of inode `at`. Replies read before the log time
     /// `from_ns` are stale.
-    pub fn changed(&mut self, at: FileId, name: Option<&[u8]>, from_ns: u64) {
+    pub fn invalidate(&mut self, at: FileId, name: Option<&[u8]>, from_ns: u64) {
         match name {
             Some(name) => {
                 if let Some(known) = self.directories.get_mut(&at) {
-                    known.set(name, Leads::Unknown);
+                    known.set(name, NameLookup::Unknown);
                 }
             }
             None => _ = self.nodes.remove(&at),
@@ -326,7 +330,8 @@ impl Tables {
     /// Records that a file's last chunk was sealed at this length. Any later change of the file invalidates
     /// the entry first.
     pub fn sealed(&mut self, file: FileId, handle: ChunkHandle, length: u64) {
-        let Some(Known { attr, chunk, .. }) = self.nodes.get_mut(&file).map(|node| &mut node.known) else {
+        let Some(CachedInode { attr, chunk, .. }) = self.nodes.get_mut(&file).map(|node| &mut node.known)
+        else {
             return;
         };
         if let Some(last) = chunk.as_mut().filter(|_| attr.open == Some(handle)) {
@@ -346,11 +351,11 @@ impl Tables {
     pub fn keep_subdirectories(&mut self, directory: FileId) {
         let Some(known) = self.directories.get_mut(&directory) else { return };
         self.last += 1;
-        (known.table, known.listed) = (self.last, None);
+        (known.generation, known.listed) = (self.last, None);
         let is_directory = |inode: &FileId| {
             self.nodes.get(inode).is_some_and(|node| node.known.attr.kind == FileKind::Directory)
         };
-        known.names.retain(|_, leads| matches!(leads, Leads::To(inode) if is_directory(inode)));
+        known.names.retain(|_, entry| matches!(entry, NameLookup::Found(inode) if is_directory(inode)));
     }
 
     /// Forgets all names and inodes. The directories stay registered.
@@ -358,7 +363,7 @@ impl Tables {
         self.nodes.clear();
         for known in self.directories.values_mut() {
             known.names.clear();
-            (known.listed, known.asked) = (None, 0);
+            (known.listed, known.misses) = (None, 0);
         }
     }
 

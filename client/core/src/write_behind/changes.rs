@@ -1,6 +1,6 @@
 //! Creates, changes, removes and renames inodes in delegated directories as the masters would, and queues each change.
 
-use super::queue::Bytes;
+use super::queue::DataState;
 use super::{AttrChange, Change, ChangeKind, Local, NewNode, Place, ReservedFile, WriteBehind, tables};
 use common::limits::{LINKS_MAX, PATH_BYTES_MAX};
 use common::wire::client_master::{Attr, FileKind, Owner, SetTime};
@@ -12,7 +12,7 @@ const SET_GROUP_ID: u32 = 0o2000;
 
 impl WriteBehind {
     /// The time of a change: not before earlier ones, whatever other machines' clocks say.
-    pub(super) fn time(&self, now_ns: i64, inodes: &[FileId]) -> i64 {
+    pub(super) fn monotonic_time_ns(&self, now_ns: i64, inodes: &[FileId]) -> i64 {
         let known = inodes.iter().filter_map(|inode| self.tables.node(*inode));
         known.map(|node| node.attr.ctime_ns).fold(now_ns, i64::max)
     }
@@ -36,7 +36,7 @@ impl WriteBehind {
             return Local::NotHere;
         }
         let Some(inode) = self.take_number() else { return Local::NotHere };
-        let time_ns = self.time(now_ns, &[place.directory]);
+        let time_ns = self.monotonic_time_ns(now_ns, &[place.directory]);
         let is_directory = node == NewNode::Directory;
         let parent = self.tables.node(place.directory).expect("it is delegated");
         let (owner, mode) = owner_in(parent.attr.mode, parent.attr.gid, owner, mode & 0o7777, is_directory);
@@ -77,9 +77,9 @@ impl WriteBehind {
         if let Some(refused) = self.cannot_create(&place, now) {
             return refused;
         }
-        let time_ns = self.time(now_ns, &[place.directory]);
+        let time_ns = self.monotonic_time_ns(now_ns, &[place.directory]);
         let parent = self.tables.node(place.directory).expect("it is delegated");
-        let gets_group = parent.attr.mode & SET_GROUP_ID != 0;
+        let inherits_group = parent.attr.mode & SET_GROUP_ID != 0;
         let (owner, mode) = owner_in(parent.attr.mode, parent.attr.gid, owner, mode & 0o7777, false);
         let attr = new_attr(reserved.file, mode, owner, time_ns, reserved.chunk_bytes);
         self.tables.add_entry(&place, attr.clone(), time_ns);
@@ -95,7 +95,7 @@ impl WriteBehind {
             ctime_ns: time_ns,
         };
         self.queue.push(Change { time_ns, kind }, &[place.directory, file], now);
-        self.queue.set_created(file, Some(Bytes::Open), gets_group);
+        self.queue.set_created(file, Some(DataState::Open), inherits_group);
         Local::Done(attr)
     }
 
@@ -105,7 +105,7 @@ impl WriteBehind {
         }
         match self.tables.entry(place.directory, &place.name) {
             tables::Entry::Unknown => Some(Local::NotHere),
-            tables::Entry::Leads(_) => Some(Local::Refused(Code::Exists)),
+            tables::Entry::Found(_) => Some(Local::Refused(Code::Exists)),
             tables::Entry::Absent => None,
         }
     }
@@ -123,7 +123,7 @@ impl WriteBehind {
         let Some(node) = self.tables.node(inode) else { return Local::NotHere };
         let is_directory = node.attr.kind == FileKind::Directory;
         let directory = if is_directory { inode } else { node.directory };
-        let has_attr = node.is_exact || known.is_some();
+        let has_attr = node.is_current || known.is_some();
         let is_linked = |attr: &Attr| !is_directory && attr.links != 1;
         if is_linked(&node.attr)
             || known.as_ref().is_some_and(is_linked)
@@ -132,11 +132,11 @@ impl WriteBehind {
         {
             return Local::NotHere;
         }
-        let time_ns = self.time(now_ns, &[inode]);
+        let time_ns = self.monotonic_time_ns(now_ns, &[inode]);
         let at = |time| if time == SetTime::Now { SetTime::At(time_ns) } else { time };
         let change = AttrChange { atime: at(change.atime), mtime: at(change.mtime), ..change };
         let node = self.tables.node_mut(inode).expect("just seen");
-        if let Some(known) = known.filter(|_| !node.is_exact) {
+        if let Some(known) = known.filter(|_| !node.is_current) {
             node.attr = known;
         }
         apply(&mut node.attr, &change, time_ns);
@@ -145,8 +145,8 @@ impl WriteBehind {
             let mode = mode.map(|mode| mode & 0o7777);
             let kind = ChangeKind::SetAttr { inode, mode, uid, gid, atime, mtime };
             // The masters take the change only while the directory is delegated.
-            let concerned = [inode, if Mutant::AttrNotConcerned.on() { inode } else { directory }];
-            self.queue.push(Change { time_ns, kind }, &concerned, now);
+            let affected = [inode, if Mutant::AttrNotConcerned.on() { inode } else { directory }];
+            self.queue.push(Change { time_ns, kind }, &affected, now);
         }
         Local::Done(attr)
     }
@@ -159,13 +159,13 @@ impl WriteBehind {
         let inode = match self.tables.entry(place.directory, &place.name) {
             tables::Entry::Unknown => return Local::NotHere,
             tables::Entry::Absent => return Local::Refused(Code::NotFound),
-            tables::Entry::Leads(inode) => inode,
+            tables::Entry::Found(inode) => inode,
         };
-        let stays = !is_directory && self.links_here(inode, place.directory) > Some(1);
+        let stays = !is_directory && self.local_link_count(inode, place.directory) > Some(1);
         if !stays && let Some(refused) = self.cannot_remove(inode, is_directory, now) {
             return refused;
         }
-        let time_ns = self.time(now_ns, &[place.directory, inode]);
+        let time_ns = self.monotonic_time_ns(now_ns, &[place.directory, inode]);
         self.tables.remove_entry(&place, time_ns);
         let directory = place.directory;
         self.queue.push(Change { time_ns, kind: ChangeKind::Unlink { place } }, &[directory, inode], now);
@@ -180,8 +180,9 @@ impl WriteBehind {
     }
 
     /// The number of names of a file that was created here, if all are in this directory.
-    fn links_here(&self, file: FileId, directory: FileId) -> Option<u32> {
-        let node = self.tables.node(file).filter(|node| node.is_exact && node.attr.kind == FileKind::File)?;
+    fn local_link_count(&self, file: FileId, directory: FileId) -> Option<u32> {
+        let node =
+            self.tables.node(file).filter(|node| node.is_current && node.attr.kind == FileKind::File)?;
         (node.directory == directory || Mutant::LinkedElsewhere.on()).then_some(node.attr.links)
     }
 
@@ -191,10 +192,11 @@ impl WriteBehind {
         if let Some(refused) = self.cannot_create(&place, now) {
             return refused;
         }
-        let Some(links) = self.links_here(file, place.directory).filter(|links| *links < LINKS_MAX) else {
+        let Some(links) = self.local_link_count(file, place.directory).filter(|links| *links < LINKS_MAX)
+        else {
             return Local::NotHere;
         };
-        let time_ns = self.time(now_ns, &[place.directory, file]);
+        let time_ns = self.monotonic_time_ns(now_ns, &[place.directory, file]);
         let before = &self.tables.node(file).expect("just seen").attr;
         let attr = Attr { links: links + 1, ctime_ns: time_ns, ..before.clone() };
         self.tables.add_entry(&place, attr.clone(), time_ns);
@@ -241,7 +243,7 @@ impl WriteBehind {
         let inode = match self.tables.entry(from.directory, &from.name) {
             tables::Entry::Unknown => return Local::NotHere,
             tables::Entry::Absent => return Local::Refused(Code::NotFound),
-            tables::Entry::Leads(inode) => inode,
+            tables::Entry::Found(inode) => inode,
         };
         let Some(node) = self.tables.node(inode) else { return Local::NotHere };
         let is_directory = node.attr.kind == FileKind::Directory;
@@ -254,8 +256,8 @@ impl WriteBehind {
         let replaced = match self.tables.entry(to.directory, &to.name) {
             tables::Entry::Unknown => return Local::NotHere,
             tables::Entry::Absent => None,
-            tables::Entry::Leads(_) if !replace => return Local::Refused(Code::Exists),
-            tables::Entry::Leads(old) => Some(old),
+            tables::Entry::Found(_) if !replace => return Local::Refused(Code::Exists),
+            tables::Entry::Found(old) => Some(old),
         };
         if replaced == Some(inode) {
             return Local::NotHere;
@@ -263,15 +265,15 @@ impl WriteBehind {
         if let Some(refused) = replaced.and_then(|old| self.cannot_remove(old, is_directory, now)) {
             return refused;
         }
-        let time_ns = self.time(now_ns, &[from.directory, to.directory, inode]);
+        let time_ns = self.monotonic_time_ns(now_ns, &[from.directory, to.directory, inode]);
         if let Some(old) = replaced {
             self.tables.remove_entry(&to, time_ns);
             self.tables.remove_node(old);
         }
         let attr = self.tables.move_entry(&from, &to, time_ns);
-        let mut concerned = vec![from.directory, to.directory, inode];
-        concerned.extend(replaced);
-        self.queue.push(Change { time_ns, kind: ChangeKind::Rename { from, to } }, &concerned, now);
+        let mut affected = vec![from.directory, to.directory, inode];
+        affected.extend(replaced);
+        self.queue.push(Change { time_ns, kind: ChangeKind::Rename { from, to } }, &affected, now);
         replaced.into_iter().for_each(|old| self.queue.set_removed(old));
         Local::Done((attr, replaced))
     }

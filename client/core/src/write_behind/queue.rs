@@ -9,7 +9,7 @@ use common::{FileId, Mutant, Span, Time};
 use std::collections::{BTreeMap, VecDeque};
 
 /// How long a batch collects further changes, unless a caller waits for the flush.
-const GATHER: Span = Span::from_ms(20);
+const BATCH_DELAY: Span = Span::from_ms(20);
 /// A new file that is still open after this time is sent to the masters without waiting for its `close`.
 const OPEN_WAIT: Span = Span::from_ms(100);
 /// Programs wait while the oldest change is older than this.
@@ -25,27 +25,27 @@ pub(super) struct Queue {
     /// Number of the last batch.
     batch: u64,
     /// For each inode that queued changes affect, the number of the last such change.
-    last_of: BTreeMap<FileId, u64>,
+    last_change_of: BTreeMap<FileId, u64>,
     /// New inodes that the masters do not know.
-    uncreated: BTreeMap<FileId, Uncreated>,
+    uncreated: BTreeMap<FileId, UnsentInode>,
     /// The total length of the files in `uncreated`.
     bytes: u64,
 }
 
 #[derive(Debug)]
-struct Uncreated {
+struct UnsentInode {
     /// The number of the change that creates the inode.
     change: u64,
     /// The state of the file's data, if the file has a chunk.
-    bytes: Option<Bytes>,
+    bytes: Option<DataState>,
     /// The highest offset written, capped at `UNSENT_BYTES_MAX`.
     length: u64,
     /// Whether the inode inherits the group of its (setgid) directory, whatever group the change names.
-    gets_group: bool,
+    inherits_group: bool,
     /// The number of the last queued `SetAttr` for the inode.
     attributes: Option<u64>,
     /// The number of closes whose data is still being flushed. A program can reopen the file meanwhile.
-    closes: u32,
+    pending_closes: u32,
     /// The greatest length at any close. The file cannot have shrunk: its name is sent before a truncation.
     closed_length: u64,
     /// The number of writable handles.
@@ -60,7 +60,7 @@ struct Uncreated {
 
 /// How far the data of a new file has been flushed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Bytes {
+pub(super) enum DataState {
     /// A program may still write.
     Open,
     /// The file is closed, and its data is being flushed.
@@ -92,7 +92,7 @@ impl Queue {
         self.sent
     }
 
-    pub fn push(&mut self, change: Change, concerned: &[FileId], now: Time) {
+    pub fn push(&mut self, change: Change, affected: &[FileId], now: Time) {
         let number = self.last() + 1;
         if let ChangeKind::SetAttr { inode, .. } = &change.kind
             && let Some(new) = self.uncreated.get_mut(inode)
@@ -100,21 +100,21 @@ impl Queue {
             new.attributes = Some(number);
         }
         self.changes.push_back((now, change));
-        for inode in concerned {
-            self.last_of.insert(*inode, number);
+        for inode in affected {
+            self.last_change_of.insert(*inode, number);
         }
     }
 
     /// Records that the most recently queued change creates this inode.
-    pub fn set_created(&mut self, inode: FileId, bytes: Option<Bytes>, gets_group: bool) {
+    pub fn set_created(&mut self, inode: FileId, bytes: Option<DataState>, inherits_group: bool) {
         let change = self.last();
-        let new = Uncreated {
+        let new = UnsentInode {
             change,
             bytes,
             length: 0,
-            gets_group,
+            inherits_group,
             attributes: None,
-            closes: 0,
+            pending_closes: 0,
             closed_length: 0,
             writers: 1,
             removal: None,
@@ -133,7 +133,7 @@ impl Queue {
     }
 
     pub fn is_pending(&self, inode: FileId) -> bool {
-        self.last_of.contains_key(&inode)
+        self.last_change_of.contains_key(&inode)
     }
 
     pub fn is_uncreated(&self, inode: FileId) -> bool {
@@ -159,14 +159,14 @@ impl Queue {
     /// Records that the flush of a closed file has begun.
     pub fn begin_close(&mut self, file: FileId) {
         if let Some(new) = self.uncreated.get_mut(&file) {
-            new.bytes = Some(Bytes::Closing);
-            new.closes += 1;
+            new.bytes = Some(DataState::Closing);
+            new.pending_closes += 1;
         }
     }
 
     /// Whether the change that names a new file waits for bytes that are being sent.
     pub fn awaits_bytes(&self, file: FileId) -> bool {
-        self.uncreated.get(&file).is_some_and(|new| new.closes > 0 && new.removal.is_none())
+        self.uncreated.get(&file).is_some_and(|new| new.pending_closes > 0 && new.removal.is_none())
     }
 
     /// Stores have refused bytes of a file.
@@ -178,17 +178,17 @@ impl Queue {
 
     /// Whether a program may still write to a new file.
     pub fn has_open_bytes(&self, file: FileId) -> bool {
-        self.uncreated.get(&file).is_some_and(|new| new.bytes == Some(Bytes::Open))
+        self.uncreated.get(&file).is_some_and(|new| new.bytes == Some(DataState::Open))
     }
 
     /// All replicas have the bytes of one close, and the file had this length then. Closes can end in any order.
     pub fn close_is_durable(&mut self, file: FileId, length: u64) {
         let Some(new) = self.uncreated.get_mut(&file) else { return };
         new.closed_length = new.closed_length.max(length);
-        new.closes = new.closes.saturating_sub(1);
+        new.pending_closes = new.pending_closes.saturating_sub(1);
         // The state is `Open` instead if a program has reopened the file.
-        if new.closes == 0 && new.bytes == Some(Bytes::Closing) {
-            new.bytes = Some(Bytes::Durable { length: new.closed_length });
+        if new.pending_closes == 0 && new.bytes == Some(DataState::Closing) {
+            new.bytes = Some(DataState::Durable { length: new.closed_length });
         }
     }
 
@@ -196,18 +196,18 @@ impl Queue {
         change <= self.sent + self.in_flight as u64
     }
 
-    pub fn set_bytes(&mut self, file: FileId, bytes: Bytes) {
+    pub fn set_data_state(&mut self, file: FileId, bytes: DataState) {
         if let Some(new) = self.uncreated.get_mut(&file).filter(|new| new.bytes.is_some()) {
             new.bytes = Some(bytes);
         }
     }
 
     fn creation(&mut self, inode: FileId) -> Option<&mut Change> {
-        self.waiting(self.uncreated.get(&inode)?.change)
+        self.queued_change(self.uncreated.get(&inode)?.change)
     }
 
     /// A change that is not being sent yet.
-    fn waiting(&mut self, change: u64) -> Option<&mut Change> {
+    fn queued_change(&mut self, change: u64) -> Option<&mut Change> {
         if self.is_in_flight(change) {
             return None;
         }
@@ -228,15 +228,15 @@ impl Queue {
             }
         }
         self.set_ctime(inode, time_ns);
-        let Uncreated { gets_group, attributes, .. } = self.uncreated[&inode];
+        let UnsentInode { inherits_group, attributes, .. } = self.uncreated[&inode];
         if let Some(Change { kind: ChangeKind::SetAttr { mode, uid, gid, .. }, .. }) =
-            attributes.and_then(|change| self.waiting(change))
+            attributes.and_then(|change| self.queued_change(change))
         {
             (*mode, *uid, *gid) =
                 (set.mode.map(|mode| mode & 0o7777).or(*mode), set.uid.or(*uid), set.gid.or(*gid));
             return None;
         }
-        if gets_group && set.gid.is_some() {
+        if inherits_group && set.gid.is_some() {
             // The mode that follows is meant for the new group, so both are sent together.
             return Some(AttrChange { atime: SetTime::Keep, mtime: SetTime::Keep, ..set });
         }
@@ -265,7 +265,7 @@ impl Queue {
             *ctime_ns = time_ns;
         }
         let attributes = self.uncreated.get(&file).and_then(|new| new.attributes);
-        if let Some(change) = attributes.and_then(|change| self.waiting(change)) {
+        if let Some(change) = attributes.and_then(|change| self.queued_change(change)) {
             // The masters use the time of a `SetAttr` as the inode's ctime.
             change.time_ns = time_ns;
         }
@@ -286,10 +286,10 @@ impl Queue {
     pub fn next_batch(&mut self, urgent: bool, now: Time) -> Option<(u64, Vec<Change>)> {
         if self.in_flight == 0 {
             let oldest = self.changes.front()?.0;
-            if !urgent && self.changes.len() < BATCH_CHANGES_MAX && now.since(oldest) < GATHER {
+            if !urgent && self.changes.len() < BATCH_CHANGES_MAX && now.since(oldest) < BATCH_DELAY {
                 return None;
             }
-            self.in_flight = self.ready(urgent, now);
+            self.in_flight = self.sendable_count(urgent, now);
             if self.in_flight == 0 {
                 return None;
             }
@@ -303,29 +303,29 @@ impl Queue {
     /// How many changes can be sent together now. A closed file gets its name when all replicas have its
     /// bytes. If it is removed again, stores may refuse them for ever, so it gets the name in the batch that
     /// also removes it: after a crash between two batches, the file would be there without its bytes.
-    fn ready(&self, urgent: bool, now: Time) -> usize {
+    fn sendable_count(&self, urgent: bool, now: Time) -> usize {
         let (mut ready, mut size) = (0, 0);
         // `until` is the minimum size of the batch; `is_flushing` is whether data of its files is still in
         // flight.
-        let (mut until, mut bytes_come) = (0, false);
+        let (mut until, mut is_flushing) = (0, false);
         for (count, (at, change)) in (1..).zip(&self.changes) {
             size += change.size();
             if count > BATCH_CHANGES_MAX || size > BATCH_BYTES_MAX {
                 // A name and its removal may be too far apart for a batch.
-                return if ready == 0 && !bytes_come { count - 1 } else { ready };
+                return if ready == 0 && !is_flushing { count - 1 } else { ready };
             }
             let new = match &change.kind {
                 ChangeKind::Name { file, .. } => self.uncreated.get(file),
                 _ => None,
             };
             if let Some(new) = new {
-                let lacks_bytes = new.closes > 0 && !Mutant::NameBeforeBytes.on();
+                let lacks_bytes = new.pending_closes > 0 && !Mutant::NameBeforeBytes.on();
                 let is_young = !urgent && now.since(*at) < OPEN_WAIT;
                 match new.removal {
-                    None if lacks_bytes || new.bytes == Some(Bytes::Open) && is_young => return ready,
+                    None if lacks_bytes || new.bytes == Some(DataState::Open) && is_young => return ready,
                     Some(removal) if lacks_bytes && !Mutant::RemovedNameAlone.on() => {
                         until = until.max((removal - self.sent) as usize);
-                        bytes_come |= !new.is_refused;
+                        is_flushing |= !new.is_refused;
                     }
                     _ => {}
                 }
@@ -344,7 +344,7 @@ impl Queue {
             {
                 // Nobody needs the length of a removed file.
                 new.is_complete = new.removal.is_some();
-                if let Some(Bytes::Durable { length: durable }) = new.bytes {
+                if let Some(DataState::Durable { length: durable }) = new.bytes {
                     (*length, new.is_complete) = (durable, true);
                     // Seal only without writers: the primary does not learn of this seal, and would
                     // acknowledge writes beyond it.
@@ -360,7 +360,7 @@ impl Queue {
         let done: Vec<(Time, Change)> = self.changes.drain(..self.in_flight).collect();
         self.sent += std::mem::take(&mut self.in_flight) as u64;
         let sent = self.sent;
-        self.last_of.retain(|_, last| *last > sent);
+        self.last_change_of.retain(|_, last| *last > sent);
         let mut named = vec![];
         for (_, change) in done {
             match change.kind {

@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 /// When another client needs a directory, those that no program has used for this long are returned, too.
-const UNUSED: Span = Span::from_ms(1000);
+const IDLE_AFTER: Span = Span::from_ms(1000);
 
 /// With more inodes than this, directories that no program uses are returned.
-const NODES_MAX: usize = 200_000;
+const NODES_SOFT_LIMIT: usize = 200_000;
 /// With more inodes than this, directories that programs use are returned, too.
-const NODES_LIMIT: usize = 2 * NODES_MAX;
+const NODES_HARD_LIMIT: usize = 2 * NODES_SOFT_LIMIT;
 
 /// Larger directories are requested only when a program changes them.
 pub const EARLY_ENTRIES_MAX: u64 = 256;
@@ -30,7 +30,7 @@ pub(super) struct Tables {
     requested: BTreeMap<FileId, Option<Time>>,
     /// Directories that the masters want back, but that have no table, and since when: the answer to the
     /// request was lost, or the directory was removed here.
-    unknown: BTreeMap<FileId, Time>,
+    recalled_without_table: BTreeMap<FileId, Time>,
 }
 
 /// A delegated directory.
@@ -44,10 +44,10 @@ pub(super) struct Directory {
     /// Whether the delegation must be returned.
     is_recalled: bool,
     /// When the masters first recalled the directory for another client.
-    wanted: Option<Time>,
+    recalled_at: Option<Time>,
     /// When the table was made.
     pub since: Time,
-    used: Time,
+    last_used: Time,
 }
 
 #[derive(Debug)]
@@ -57,7 +57,7 @@ pub(super) struct Node {
     pub attr: Attr,
     /// Whether `attr` is certainly current. Not so for a file that predates the delegation: another client
     /// may have it open.
-    pub is_exact: bool,
+    pub is_current: bool,
     /// Whether `attr` comes from the masters' listing, and only writes by other clients can have changed it
     /// since.
     pub is_as_listed: bool,
@@ -65,7 +65,7 @@ pub(super) struct Node {
 
 /// The result of looking up a name in a table.
 pub(super) enum Entry {
-    Leads(FileId),
+    Found(FileId),
     Absent,
     Unknown,
 }
@@ -78,7 +78,7 @@ impl Tables {
     /// Returns the directory and marks it as used, unless it was recalled.
     pub fn usable(&mut self, directory: FileId, now: Time) -> Option<&mut Directory> {
         let known = self.directories.get_mut(&directory).filter(|known| !known.is_recalled)?;
-        known.used = now;
+        known.last_used = now;
         Some(known)
     }
 
@@ -86,7 +86,7 @@ impl Tables {
     /// being returned.
     pub fn begin_request(&mut self, directory: FileId) -> bool {
         let is_free = !self.directories.contains_key(&directory)
-            && !self.unknown.contains_key(&directory)
+            && !self.recalled_without_table.contains_key(&directory)
             && !self.requested.contains_key(&directory);
         if is_free {
             self.requested.insert(directory, None);
@@ -95,8 +95,8 @@ impl Tables {
     }
 
     pub fn end_request(&mut self, directory: FileId) {
-        if let Some(wanted) = self.requested.remove(&directory).flatten() {
-            self.unknown.insert(directory, wanted);
+        if let Some(recalled_at) = self.requested.remove(&directory).flatten() {
+            self.recalled_without_table.insert(directory, recalled_at);
         }
     }
 
@@ -109,7 +109,7 @@ impl Tables {
         now: Time,
     ) {
         let directory = attr.file;
-        let Some(wanted) = self.requested.remove(&directory) else { return };
+        let Some(recalled_at) = self.requested.remove(&directory) else { return };
         let mut names = BTreeMap::new();
         for (name, attr) in entries {
             names.insert(name, Some(attr.file));
@@ -121,17 +121,17 @@ impl Tables {
                 entries: names,
                 policy,
                 quota,
-                is_recalled: wanted.is_some(),
-                wanted,
+                is_recalled: recalled_at.is_some(),
+                recalled_at,
                 since: now,
-                used: now,
+                last_used: now,
             },
         );
         // The directory may have been renamed locally since the masters replied.
         let known = self.nodes.get(&directory).map(|node| (node.directory, node.attr.ctime_ns));
         let (parent, ctime_ns) = known.unwrap_or((directory, attr.ctime_ns));
         let ctime_ns = ctime_ns.max(attr.ctime_ns);
-        self.nodes.insert(directory, Node::exact(parent, Attr { ctime_ns, ..attr }));
+        self.nodes.insert(directory, Node::current(parent, Attr { ctime_ns, ..attr }));
     }
 
     /// Adds an inode from the masters' listing of a directory.
@@ -139,12 +139,12 @@ impl Tables {
         let is_file = attr.kind == FileKind::File;
         let is_held = self.directories.contains_key(&attr.file);
         match self.nodes.get_mut(&attr.file) {
-            Some(node) if is_held || node.is_exact => node.directory = directory,
+            Some(node) if is_held || node.is_current => node.directory = directory,
             _ => {
                 // Another client may have a file open, or work in a directory.
-                let is_exact = !is_file && attr.kind != FileKind::Directory;
+                let is_current = !is_file && attr.kind != FileKind::Directory;
                 let is_as_listed = is_file && attr.links == 1;
-                self.nodes.insert(attr.file, Node { directory, attr, is_exact, is_as_listed });
+                self.nodes.insert(attr.file, Node { directory, attr, is_current, is_as_listed });
             }
         }
     }
@@ -157,15 +157,15 @@ impl Tables {
             policy: policy.clone(),
             quota: *quota,
             is_recalled: false,
-            wanted: None,
+            recalled_at: None,
             since: now,
-            used: now,
+            last_used: now,
         };
         self.directories.insert(directory, new);
     }
 
     pub fn remove_directory(&mut self, directory: FileId) {
-        self.unknown.remove(&directory);
+        self.recalled_without_table.remove(&directory);
         let Some(known) = self.directories.remove(&directory) else { return };
         for inode in known.entries.into_values().flatten() {
             if !self.directories.contains_key(&inode) {
@@ -181,41 +181,41 @@ impl Tables {
     }
 
     pub fn recalled(&mut self, recalls: &DirectoryRecalls, now: Time) {
-        let want = |directory: &FileId, wanted: &mut Option<Time>| {
+        let want = |directory: &FileId, recalled_at: &mut Option<Time>| {
             if recalls.all || recalls.directories.contains(directory) {
-                wanted.get_or_insert(now);
+                recalled_at.get_or_insert(now);
             }
         };
         for (directory, known) in &mut self.directories {
-            want(directory, &mut known.wanted);
-            known.is_recalled |= known.wanted.is_some() || now.since(known.used) > UNUSED;
+            want(directory, &mut known.recalled_at);
+            known.is_recalled |= known.recalled_at.is_some() || now.since(known.last_used) > IDLE_AFTER;
         }
-        self.requested.iter_mut().for_each(|(directory, wanted)| want(directory, wanted));
+        self.requested.iter_mut().for_each(|(directory, recalled_at)| want(directory, recalled_at));
         let is_unknown = |directory: &&FileId| {
             !self.directories.contains_key(directory) && !self.requested.contains_key(directory)
         };
         for directory in recalls.directories.iter().filter(is_unknown) {
-            self.unknown.entry(*directory).or_insert(now);
+            self.recalled_without_table.entry(*directory).or_insert(now);
         }
     }
 
     /// The time of the oldest recall that is still outstanding.
-    pub fn wanted_since(&self) -> Option<Time> {
-        let known = self.directories.values().filter_map(|known| known.wanted);
-        known.chain(self.unknown.values().copied()).min()
+    pub fn oldest_recall(&self) -> Option<Time> {
+        let known = self.directories.values().filter_map(|known| known.recalled_at);
+        known.chain(self.recalled_without_table.values().copied()).min()
     }
 
     /// Whether another client needs a directory.
     pub fn is_wanted(&self, directory: FileId) -> bool {
-        self.directories.get(&directory).is_none_or(|known| known.wanted.is_some())
+        self.directories.get(&directory).is_none_or(|known| known.recalled_at.is_some())
     }
 
     pub fn trim(&mut self, now: Time) {
-        if self.nodes.len() > NODES_MAX {
+        if self.nodes.len() > NODES_SOFT_LIMIT {
             self.recalled(&DirectoryRecalls::default(), now);
         }
         let is_too_large =
-            self.nodes.len() > NODES_LIMIT && !self.directories.values().any(|d| d.is_recalled);
+            self.nodes.len() > NODES_HARD_LIMIT && !self.directories.values().any(|d| d.is_recalled);
         if is_too_large && let Some(largest) = self.directories.values_mut().max_by_key(|d| d.entries.len()) {
             largest.is_recalled = true;
         }
@@ -223,7 +223,7 @@ impl Tables {
 
     pub fn returning(&self) -> impl Iterator<Item = FileId> + '_ {
         let recalled = self.directories.iter().filter(|(_, known)| known.is_recalled);
-        recalled.map(|(directory, _)| *directory).chain(self.unknown.keys().copied())
+        recalled.map(|(directory, _)| *directory).chain(self.recalled_without_table.keys().copied())
     }
 
     pub fn node(&self, inode: FileId) -> Option<&Node> {
@@ -245,11 +245,11 @@ impl Tables {
     pub fn entry(&self, directory: FileId, name: &[u8]) -> Entry {
         // The snapshot directory exists everywhere, but is in no listing. Invalid names are left to the
         // masters, which give the reason.
-        if name == SNAPSHOT_DIR || !is_name(name) {
+        if name == SNAPSHOT_DIR || !is_valid_name(name) {
             return Entry::Unknown;
         }
         match self.directories.get(&directory).map(|known| known.entries.get(name)) {
-            Some(Some(Some(inode))) => Entry::Leads(*inode),
+            Some(Some(Some(inode))) => Entry::Found(*inode),
             Some(None) => Entry::Absent,
             Some(Some(None)) | None => Entry::Unknown,
         }
@@ -288,10 +288,10 @@ impl Tables {
 
     /// Adds a new inode.
     pub fn add_entry(&mut self, place: &Place, attr: Attr, time_ns: i64) {
-        self.count(place.directory, 1, attr.kind == FileKind::Directory, time_ns);
+        self.update_counts(place.directory, 1, attr.kind == FileKind::Directory, time_ns);
         let known = self.directories.get_mut(&place.directory).expect("it is delegated");
         known.entries.insert(place.name.clone(), Some(attr.file));
-        self.nodes.insert(attr.file, Node::exact(place.directory, attr));
+        self.nodes.insert(attr.file, Node::current(place.directory, attr));
     }
 
     pub fn remove_entry(&mut self, place: &Place, time_ns: i64) {
@@ -300,13 +300,13 @@ impl Tables {
         let is_directory = inode
             .and_then(|inode| self.nodes.get(&inode))
             .is_some_and(|n| n.attr.kind == FileKind::Directory);
-        self.count(place.directory, -1, is_directory, time_ns);
+        self.update_counts(place.directory, -1, is_directory, time_ns);
     }
 
     /// Moves an entry, and returns the attributes of its inode.
     pub fn move_entry(&mut self, from: &Place, to: &Place, time_ns: i64) -> Attr {
         let inode = match self.entry(from.directory, &from.name) {
-            Entry::Leads(inode) => inode,
+            Entry::Found(inode) => inode,
             Entry::Absent | Entry::Unknown => unreachable!("the caller has looked it up"),
         };
         self.remove_entry(from, time_ns);
@@ -314,12 +314,12 @@ impl Tables {
         node.attr.ctime_ns = time_ns;
         let attr = node.attr.clone();
         self.add_entry(to, node.attr, time_ns);
-        self.nodes.get_mut(&inode).expect("just added").is_exact = node.is_exact;
+        self.nodes.get_mut(&inode).expect("just added").is_current = node.is_current;
         attr
     }
 
     /// Updates a directory's entry count, link count and times after an entry was added or removed.
-    fn count(&mut self, directory: FileId, by: i64, is_directory: bool, time_ns: i64) {
+    fn update_counts(&mut self, directory: FileId, by: i64, is_directory: bool, time_ns: i64) {
         let attr = &mut self.nodes.get_mut(&directory).expect("a delegated directory has attributes").attr;
         attr.count = attr.count.saturating_add_signed(by);
         if is_directory {
@@ -343,18 +343,18 @@ impl Tables {
     pub fn linked(&mut self, inode: FileId) {
         if let Some(node) = self.node_mut(inode) {
             // Zero means unknown: this mount does not learn when the link count returns to 1.
-            (node.is_exact, node.attr.links) = (false, 0);
+            (node.is_current, node.attr.links) = (false, 0);
         }
     }
 
     pub fn forget_attr(&mut self, inode: FileId) {
         if let Some(node) = self.node_mut(inode) {
-            node.is_exact = false;
+            node.is_current = false;
         }
     }
 }
 
 /// Whether the masters accept a name.
-fn is_name(name: &[u8]) -> bool {
+fn is_valid_name(name: &[u8]) -> bool {
     Route::of(&entry_path(FileId::ROOT, name)).is_ok_and(|route| route.names == [name])
 }

@@ -55,16 +55,16 @@ impl OpenFile {
         let is_small = |layout: &Layout| layout.chunks().len() <= 1 || layout.len() <= CHUNK_BYTES_MAX;
         let known = match known {
             Some(known) => known,
-            None => Arc::new(layouts.reported(self.file).await?),
+            None => Arc::new(layouts.fetch_reported(self.file).await?),
         };
         if !is_small(&known) {
             return Ok(None);
         }
-        if let Some(seen) = layouts.empty_for_more(self.file, known.chunks()).await? {
+        if let Some(seen) = layouts.empty_for_rewrite(self.file, known.chunks()).await? {
             return Ok(Some(seen));
         }
         // The file has other chunks by now, or a snapshot needs the length of the last one.
-        let present = layouts.reported(self.file).await?;
+        let present = layouts.fetch_reported(self.file).await?;
         if !is_small(&present) {
             return Ok(None);
         }
@@ -74,7 +74,7 @@ impl OpenFile {
                 sealed => sealed?,
             };
         }
-        layouts.empty_for_more(self.file, present.chunks()).await
+        layouts.empty_for_rewrite(self.file, present.chunks()).await
     }
 
     /// Makes the file at least this long, with zeros at its end. What others append at the same time stays.
@@ -86,7 +86,7 @@ impl OpenFile {
         state.layout = None;
         if self.layout(&mut state).await?.len() < length {
             state.appender = None;
-            self.ends(&mut state, length).await?;
+            self.seal_at(&mut state, length).await?;
             state.bump_version();
             self.begin_write(&mut state).await?;
         }
@@ -165,7 +165,7 @@ impl OpenFile {
         }
         let mut state = self.state.lock().await;
         self.drain(&mut state).await?;
-        if !self.ends(&mut state, at).await? {
+        if !self.seal_at(&mut state, at).await? {
             return Ok(0);
         }
         self.mark_written(&mut state);
@@ -174,7 +174,7 @@ impl OpenFile {
         for chunk in chunks {
             let at = at + done;
             if chunk.config.handle == ChunkHandle::HOLE {
-                if !self.ends(&mut state, at + chunk.length).await? {
+                if !self.seal_at(&mut state, at + chunk.length).await? {
                     break;
                 }
             } else {
@@ -196,7 +196,7 @@ impl OpenFile {
 
     /// Makes the file end at `at` with a sealed chunk, adding a hole if it is shorter. Returns `false` if the
     /// file is longer.
-    async fn ends(&self, state: &mut State, at: u64) -> Result<bool> {
+    async fn seal_at(&self, state: &mut State, at: u64) -> Result<bool> {
         let deadline = self.client.inner.masters.deadline();
         loop {
             let layout = self.layout(state).await?;

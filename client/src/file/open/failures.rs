@@ -15,7 +15,7 @@ impl KnownErrors {
 }
 
 #[derive(Default)]
-pub(super) struct Failures(Mutex<State>);
+pub(super) struct WriteErrors(Mutex<State>);
 
 #[derive(Default)]
 struct State {
@@ -23,19 +23,19 @@ struct State {
     count: u64,
     last: Option<Error>,
     /// Whether the last error was returned to any caller.
-    is_told: bool,
+    is_delivered: bool,
     /// The errors that `OpenFile::sync` has already returned.
-    by_sync: KnownErrors,
+    returned_by_sync: KnownErrors,
 }
 
-impl Failures {
+impl WriteErrors {
     /// Records an error. While an earlier error is undelivered, later errors count as its consequences, and
     /// are ignored.
     pub fn add(&self, error: Error) {
         let mut state = self.0.lock().expect("never poisoned");
-        if state.last.is_none() || state.is_told {
+        if state.last.is_none() || state.is_delivered {
             state.count += 1;
-            (state.last, state.is_told) = (Some(error), false);
+            (state.last, state.is_delivered) = (Some(error), false);
         }
     }
 
@@ -45,7 +45,7 @@ impl Failures {
         match &state.last {
             Some(error) if known.0 < state.count => {
                 let error = error.clone();
-                state.is_told = true;
+                state.is_delivered = true;
                 Err(error)
             }
             _ => Ok(()),
@@ -65,22 +65,22 @@ impl Failures {
 
     /// The cursor after all delivered errors. A new handle starts here, so that it still gets an undelivered
     /// error.
-    pub fn told(&self) -> KnownErrors {
+    pub fn delivered(&self) -> KnownErrors {
         let state = self.0.lock().expect("never poisoned");
-        KnownErrors(state.count - u64::from(state.last.is_some() && !state.is_told))
+        KnownErrors(state.count - u64::from(state.last.is_some() && !state.is_delivered))
     }
 
     /// The cursor after the errors that `take` has returned.
     pub fn taken(&self) -> KnownErrors {
-        self.0.lock().expect("never poisoned").by_sync
+        self.0.lock().expect("never poisoned").returned_by_sync
     }
 
     /// Returns the last error once.
     pub fn take(&self) -> Result<()> {
         let taken = self.since(self.taken());
         if taken.is_err() {
-            let told = self.told();
-            self.0.lock().expect("never poisoned").by_sync = told;
+            let delivered = self.delivered();
+            self.0.lock().expect("never poisoned").returned_by_sync = delivered;
         }
         taken
     }
@@ -97,21 +97,21 @@ mod tests {
 
     #[test]
     fn each_user_is_told_of_an_error_once() {
-        let failures = Failures::default();
-        let (mut one, other) = (failures.told(), failures.told());
+        let failures = WriteErrors::default();
+        let (mut one, other) = (failures.delivered(), failures.delivered());
         failures.add(error(Code::QuotaExceeded));
         failures.add(error(Code::NoServers));
-        let new = failures.told();
+        let new = failures.delivered();
         assert_eq!(
             failures.since(one).unwrap_err().code(),
             Some(Code::QuotaExceeded),
             "the first is the cause"
         );
-        one = failures.told();
+        one = failures.delivered();
         failures.since(one).unwrap();
         failures.since(other).unwrap_err();
         failures.since(new).unwrap_err();
-        failures.since(failures.told()).unwrap();
+        failures.since(failures.delivered()).unwrap();
         failures.take().unwrap_err();
         failures.take().unwrap();
         failures.add(error(Code::NoServers));

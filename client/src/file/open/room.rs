@@ -13,13 +13,13 @@ use std::time::Instant;
 
 impl State {
     /// Whether a write that ends at this offset needs another chunk, which must exist before data is buffered.
-    pub(super) fn lacks_room(&self, end: u64) -> bool {
-        let Some(layout) = self.layout.as_ref().filter(|_| self.gathered.is_empty()) else { return false };
+    pub(super) fn needs_new_chunk(&self, end: u64) -> bool {
+        let Some(layout) = self.layout.as_ref().filter(|_| self.buffer.is_empty()) else { return false };
         end > layout.len() && layout.chunks().last().is_none_or(|last| last.config.sealed.is_some())
     }
 
     /// How many bytes the chunk at this offset can take from there on. `None` if no chunk is known there.
-    pub(super) fn room_at(&self, at: u64) -> Option<u64> {
+    pub(super) fn space_at(&self, at: u64) -> Option<u64> {
         let chunks = self.layout.as_ref()?.chunks();
         let chunk = chunks[..chunks.partition_point(|chunk| chunk.start <= at)].last()?;
         let length = match chunk.config.sealed {
@@ -40,13 +40,13 @@ impl OpenFile {
     pub async fn room_for(&self, offset: u64, len: usize) -> Result<usize> {
         check_writable(self.file)?;
         let mut state = self.state.lock().await;
-        if !state.gathered.is_empty() && (offset != state.gathered_to() || state.room_at(offset).is_none()) {
+        if !state.buffer.is_empty() && (offset != state.buffer_end() || state.space_at(offset).is_none()) {
             self.send(&mut state).await?;
         }
-        if state.gathered.is_empty() {
-            self.make_room(&mut state, offset..offset.saturating_add(len as u64)).await?;
+        if state.buffer.is_empty() {
+            self.allocate_chunks(&mut state, offset..offset.saturating_add(len as u64)).await?;
         }
-        Ok(state.room_at(offset).map_or(len, |room| room.min(len as u64) as usize))
+        Ok(state.space_at(offset).map_or(len, |room| room.min(len as u64) as usize))
     }
 
     /// Allocates the missing chunks of a range, up to the first open chunk, which must fill up before another
@@ -55,10 +55,10 @@ impl OpenFile {
     ///
     /// # Errors
     /// There is no space. The file has the same contents and length as before.
-    pub(super) async fn make_room(&self, state: &mut State, range: Range<u64>) -> Result<()> {
+    pub(super) async fn allocate_chunks(&self, state: &mut State, range: Range<u64>) -> Result<()> {
         let (deadline, mut at) = (self.client.inner.masters.deadline(), range.start);
         while at < range.end {
-            match self.place(state, at).await {
+            match self.chunk_for_write(state, at).await {
                 Ok(Some((config, ..))) if config.sealed.is_none() => break,
                 Ok(Some((_, _, room))) => at += room,
                 Ok(None) => {}

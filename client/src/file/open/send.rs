@@ -1,7 +1,7 @@
 //! Sends the buffered data of an open file to its chunks, and waits for the writes in flight.
 
 use super::{OpenFile, State, UNIT_BYTES};
-use crate::chunk::write::locks_are_lost;
+use crate::chunk::write::locks_lost_refusal;
 use crate::layout::has_chunk_changed;
 use crate::support::backoff::FIRST_PAUSE;
 use crate::support::inline_start::begin;
@@ -35,7 +35,7 @@ impl OpenFile {
     /// Writes are still in flight after the request timeout.
     pub(super) async fn drain(&self, state: &mut State) -> Result<()> {
         // Keep the data in the buffer until it can be sent, so that a timeout does not lose it.
-        while state.must_wait(&(state.at..state.gathered_to())) {
+        while state.must_wait(&(state.buffer_offset..state.buffer_end())) {
             self.wait_for_one_in_time(state).await?;
         }
         // `send` records its error in `failures`.
@@ -49,9 +49,9 @@ impl OpenFile {
     /// Sends the buffered data. An error is also recorded in `failures`, since the data may come from earlier
     /// calls.
     pub(super) async fn send(&self, state: &mut State) -> Result<()> {
-        let data = state.gathered.split().freeze();
-        self.client.inner.budget.gathered.fetch_sub(data.len(), Ordering::Relaxed);
-        let (at, cancel) = (state.at, state.gathered_cancel.clone());
+        let data = state.buffer.split().freeze();
+        self.client.inner.budget.buffered_bytes.fetch_sub(data.len(), Ordering::Relaxed);
+        let (at, cancel) = (state.buffer_offset, state.buffer_cancel.clone());
         let sent = self.send_bytes(state, at, data, cancel).await;
         if let Err(e) = &sent {
             self.failures.add(e.clone());
@@ -70,14 +70,14 @@ impl OpenFile {
         let deadline = self.client.inner.masters.deadline();
         while !data.is_empty() {
             if cancel.load(Ordering::Acquire) {
-                return Err(locks_are_lost().into());
+                return Err(locks_lost_refusal().into());
             }
             // Wait before choosing the chunk, since writes in flight can change the layout.
             let most = at..at + data.len().min(WRITE_BYTES_MAX) as u64;
             while state.must_wait(&most) {
                 self.wait_for_one(state).await;
             }
-            let place = match self.place(state, at).await {
+            let place = match self.chunk_for_write(state, at).await {
                 // Another client has truncated the file or written to it: look at it again.
                 Err(e) if has_chunk_changed(&e) && Instant::now() < deadline => {
                     state.layout = None;
@@ -104,12 +104,13 @@ impl OpenFile {
             state.ranges.push(range.clone());
             let (io, mut config, cancel) = (self.client.inner.io.clone(), config, cancel.clone());
             let (persistent, ended) = (self.persistent.clone(), self.write_ended.clone());
-            let (tell, done) = oneshot::channel();
+            let (sender, done) = oneshot::channel();
             state.in_flight.push(done);
             let is_small = part.len() <= INLINE_BYTES_MAX;
             let write = async move {
                 let began = Instant::now();
-                let mut written = io.write_unless(&cancel, &mut config, Some(within), part.clone()).await;
+                let mut written =
+                    io.write_cancellable(&cancel, &mut config, Some(within), part.clone()).await;
                 while matches!(written, Err(Error::Unknown { .. })) && persistent.load(Ordering::Acquire) > 0
                 {
                     written = io.write_under_new_id(&cancel, &mut config, within, part.clone()).await;
@@ -120,7 +121,7 @@ impl OpenFile {
                 let data = if written.is_ok() { Bytes::new() } else { part };
                 // If the file was closed without a `sync`, nobody waits for the result.
                 let _ =
-                    tell.send(WriteOutcome { took, cancel, range, data, outcome: written.map(|_| config) });
+                    sender.send(WriteOutcome { took, cancel, range, data, outcome: written.map(|_| config) });
                 ended.notify_waiters();
             };
             // Sending a large write takes time, so another thread does it.
@@ -132,7 +133,11 @@ impl OpenFile {
 
     /// The chunk for the data at an offset, the offset in this chunk, and the space there. `None` if the file
     /// had to be changed first. Refused if the file has changed unexpectedly.
-    pub(super) async fn place(&self, state: &mut State, at: u64) -> Result<Option<(ChunkConfig, u64, u64)>> {
+    pub(super) async fn chunk_for_write(
+        &self,
+        state: &mut State,
+        at: u64,
+    ) -> Result<Option<(ChunkConfig, u64, u64)>> {
         let layout = self.layout(state).await?;
         let last = layout.chunks().last();
         let open = last.filter(|c| c.config.sealed.is_none() && at >= c.start);
@@ -202,7 +207,7 @@ impl OpenFile {
             done.expect("a write that has begun tells how it ended");
         let known = state.ranges.iter().position(|r| *r == range);
         state.ranges.swap_remove(known.expect("it was under way"));
-        state.window.done(took.as_millis() as u64);
+        state.window.record_latency(took.as_millis() as u64);
         state.bump_version();
         match outcome {
             Ok(config) => {

@@ -13,7 +13,7 @@ use tokio::runtime::Handle;
 use tokio::task::unconstrained;
 
 /// If `sync` finds overwritten data again within this time, it leaves the report for later.
-const OFTEN: Duration = Duration::from_secs(1);
+const FREQUENT_SYNC_INTERVAL: Duration = Duration::from_secs(1);
 
 impl OpenFile {
     /// Waits until all written data is durable, and other clients can detect that their cached data is stale.
@@ -55,7 +55,7 @@ impl OpenFile {
 
     /// The error cursor for a handle that was just opened, or has just got an error.
     pub fn known_errors(&self) -> KnownErrors {
-        self.failures.told()
+        self.failures.delivered()
     }
 
     /// The last write error after `known`, without marking it as delivered.
@@ -68,7 +68,7 @@ impl OpenFile {
     pub fn inherit_error(&self, error: Error) -> KnownErrors {
         self.failures.add(error);
         let _ = self.failures.since(KnownErrors::default());
-        self.failures.told()
+        self.failures.delivered()
     }
 
     /// Records a deferred error of an operation that has already returned success. `sync` returns the error.
@@ -102,8 +102,10 @@ impl OpenFile {
         }
         // A second `sync` in quick succession suggests that many more follow. Skip their reports while the
         // overwrite announcement covers them.
-        let is_often =
-            state.overwrites_synced.replace(Instant::now()).is_some_and(|last| last.elapsed() < OFTEN);
+        let is_often = state
+            .overwrites_synced
+            .replace(Instant::now())
+            .is_some_and(|last| last.elapsed() < FREQUENT_SYNC_INTERVAL);
         if (!is_often || self.has_unreported_overwrites(state))
             && let Err(error) = self.report_writes(state).await
         {
@@ -117,7 +119,7 @@ impl OpenFile {
     /// # Errors
     /// The masters refuse the announcement, or do not answer. The data must not be written then.
     pub(super) async fn begin_overwrite(&self, state: &mut State, chunk: &ChunkConfig) -> Result<()> {
-        if chunk.sealed.is_none() && !state.keeps_time && self.is_private.get().is_some_and(|is| is()) {
+        if chunk.sealed.is_none() && !state.keeps_mtime && self.is_private.get().is_some_and(|is| is()) {
             return Ok(());
         }
         // Only a report with an mtime ends an announcement. So a write that keeps the mtime is not announced,
@@ -144,8 +146,8 @@ impl OpenFile {
     pub async fn forget_time(&self) {
         let mut state = self.state.lock().await;
         self.end_announcement(&mut state).await;
-        state.was_described = state.is_described();
-        (state.keeps_time, state.made) = (true, None);
+        state.had_object_metadata = state.has_object_metadata();
+        (state.keeps_mtime, state.made) = (true, None);
         // The state stays locked, so that the time of a later write is not forgotten, too.
         self.client.forget_mtime(self.file).await;
     }
@@ -156,11 +158,11 @@ impl OpenFile {
         &self,
         change: impl Future<Output = std::result::Result<T, E>>,
     ) -> std::result::Result<T, E> {
-        let kept_time = self.state.lock().await.keeps_time;
+        let kept_time = self.state.lock().await.keeps_mtime;
         self.forget_time().await;
         let changed = change.await;
         if changed.is_err() {
-            self.state.lock().await.keeps_time &= kept_time;
+            self.state.lock().await.keeps_mtime &= kept_time;
         }
         changed
     }
@@ -194,7 +196,7 @@ impl OpenFile {
         }
         // Keep the state locked, so that no other caller sees the file as clean, or misses its mtime, before
         // the report is made.
-        let (receipt, has_time) = (self.queue_report(state).await?, !state.keeps_time);
+        let (receipt, has_time) = (self.queue_report(state).await?, !state.keeps_mtime);
         let (written, overwrote) = (state.written.take(), std::mem::take(&mut state.overwrote));
         let reported = match (overwrote, has_time) {
             (true, true) => self.client.send_reports().await,
@@ -202,7 +204,7 @@ impl OpenFile {
             (true, false) => self.client.change(inode_path(self.file), Changes::default()).await.map(drop),
             (false, true) => {
                 // The data is durable, so a writer does not wait for masters that cannot be reached.
-                self.client.inner.reports.send_with_patience().await;
+                self.client.inner.reports.send_with_timeout().await;
                 Ok(())
             }
             (false, false) => Ok(()),

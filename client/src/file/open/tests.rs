@@ -290,7 +290,7 @@ async fn a_write_does_not_outlive_its_lock() {
 async fn persistent_writes_go_on_when_their_time_limit_is_over() {
     for is_persistent in [true, false] {
         // The time limit is over with the first attempt.
-        let (file, fake) = start_within(1 << 26, crate::chunk::write::WRITE_LIMIT).await;
+        let (file, fake) = start_within(1 << 26, crate::chunk::write::WRITE_TIMEOUT).await;
         let persistent = is_persistent.then(|| file.persist());
         fake.0.lock().unwrap().unanswered = 1;
         file.write(0, b"old").await.unwrap();
@@ -439,7 +439,7 @@ async fn overwrites_are_announced_again_when_the_masters_have_answered_a_report(
 #[tokio::test]
 async fn an_append_waits_for_stores_for_longer_than_they_need_for_new_leases() {
     let (file, fake) = start().await;
-    fake.0.lock().unwrap().without_stores = crate::layout::allocation::AGAIN_FOR_LEASES as usize + 1;
+    fake.0.lock().unwrap().without_stores = crate::layout::allocation::NO_SERVER_RETRIES as usize + 1;
     assert_eq!(file.append(b"new").await.unwrap(), 100);
 }
 

@@ -10,34 +10,34 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 
 /// How long written data stays buffered before the timer flushes it.
-const WAIT: Duration = Duration::from_secs(5);
+const FLUSH_DELAY: Duration = Duration::from_secs(5);
 /// Pause before the timer revisits a file whose flush or report is incomplete.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Interval at which the task looks for files that are due.
 const TICK: Duration = Duration::from_millis(500);
 
 /// When a file's flush is due, and a counter that makes the key unique.
-pub(super) type Due = (Instant, u64);
+pub(super) type FlushKey = (Instant, u64);
 
 /// Schedules the flushes of all dirty open files of a client, with a single task.
 #[derive(Default)]
-pub(crate) struct Timer(Mutex<Files>);
+pub(crate) struct Timer(Mutex<Schedule>);
 
 #[derive(Default)]
-struct Files {
-    due: BTreeMap<Due, Weak<Shared>>,
+struct Schedule {
+    due: BTreeMap<FlushKey, Weak<Shared>>,
     count: u64,
     /// Whether the task runs. It ends when no file is left.
     is_running: bool,
 }
 
 impl Timer {
-    fn files(&self) -> MutexGuard<'_, Files> {
+    fn files(&self) -> MutexGuard<'_, Schedule> {
         self.0.lock().expect("never poisoned")
     }
 
     /// Cancels the scheduled flush of a file.
-    pub(super) fn remove(&self, due: Due) {
+    pub(super) fn remove(&self, due: FlushKey) {
         self.files().due.remove(&due);
     }
 
@@ -55,7 +55,7 @@ impl Timer {
     }
 
     /// Whether any flush is still scheduled. If not, marks the timer task as stopped.
-    fn goes_on(&self) -> bool {
+    fn keep_running(&self) -> bool {
         let mut files = self.files();
         files.is_running = !files.due.is_empty();
         files.is_running
@@ -64,7 +64,7 @@ impl Timer {
 
 /// The timer task: flushes files when they are due, until none is left or the client is dropped.
 async fn run(timer: Weak<Timer>) {
-    while let Some(timer) = timer.upgrade().filter(|timer| timer.goes_on()) {
+    while let Some(timer) = timer.upgrade().filter(|timer| timer.keep_running()) {
         timer.send(Instant::now());
         drop(timer);
         tokio::time::sleep(TICK).await;
@@ -80,7 +80,7 @@ impl Client {
 
     /// Starts to flush all open files, and returns before that is done.
     pub fn send_open_files(&self) {
-        self.inner.timer.send(Instant::now() + WAIT);
+        self.inner.timer.send(Instant::now() + FLUSH_DELAY);
     }
 }
 
@@ -88,10 +88,10 @@ impl OpenFile {
     /// Schedules a flush, unless one is scheduled. Returns `false` if the timer task must be started, and
     /// this thread has no runtime.
     pub(super) fn start_timer(&self, state: &mut State) -> bool {
-        state.due.is_some() || self.is_due_in(state, WAIT)
+        state.due.is_some() || self.schedule_flush(state, FLUSH_DELAY)
     }
 
-    fn is_due_in(&self, state: &mut State, wait: Duration) -> bool {
+    fn schedule_flush(&self, state: &mut State, wait: Duration) -> bool {
         let mut files = self.client.inner.timer.files();
         if !files.is_running {
             let Ok(runtime) = Handle::try_current() else { return false };
@@ -110,17 +110,17 @@ impl OpenFile {
         let mut state = self.state.lock().await;
         state.due = None;
         if !self.send_without_waiting(&mut state).await {
-            self.is_due_in(&mut state, AGAIN);
+            self.schedule_flush(&mut state, RETRY_PAUSE);
             return;
         }
         if state.written.is_none() {
             return;
         }
-        let (version, needs_change) = (state.version, state.overwrote && state.keeps_time);
+        let (version, needs_change) = (state.version, state.overwrote && state.keeps_mtime);
         let queued = self.queue_report(&mut state).await;
         // A program can go on writing while the masters do not answer.
         drop(state);
-        let told = match &queued {
+        let reported = match &queued {
             Ok(_) if needs_change => {
                 self.client.change(inode_path(self.file), Changes::default()).await.map(drop)
             }
@@ -133,17 +133,17 @@ impl OpenFile {
             self.failures.add(refusal);
         }
         let mut state = self.state.lock().await;
-        if told.is_ok() && state.version == version {
+        if reported.is_ok() && state.version == version {
             (state.written, state.overwrote) = (None, false);
         } else if state.due.is_none() {
-            self.is_due_in(&mut state, AGAIN);
+            self.schedule_flush(&mut state, RETRY_PAUSE);
         }
     }
 
     /// Sends buffered data if no other write has to end first. Returns whether the stores have everything.
     async fn send_without_waiting(&self, state: &mut State) -> bool {
         self.reap_ended_writes(state).await;
-        if !state.must_wait(&(state.at..state.gathered_to())) {
+        if !state.must_wait(&(state.buffer_offset..state.buffer_end())) {
             // `fsync` and `close` return the error.
             let _ = self.send(state).await;
         }

@@ -2,7 +2,7 @@
 
 use super::{Gathered, OpenFile, State, overlap};
 use crate::Result;
-use crate::chunk::write::locks_are_lost;
+use crate::chunk::write::locks_lost_refusal;
 use crate::file::appender::Appender;
 use crate::layout::has_chunk_changed;
 use crate::support::error::check_writable;
@@ -14,30 +14,30 @@ use std::time::{Duration, Instant, SystemTime};
 
 /// Maximum size of buffered data of all open files of a client, in bytes. Above it, data is sent as it
 /// comes.
-const GATHERED_BYTES_MAX: usize = 64 * 1024 * 1024;
+const BUFFERED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Writes within this time after a file's creation or truncation keep the mtime that the masters set then.
 /// This saves a report of the mtime for each small file.
-const MOMENT: Duration = Duration::from_millis(20);
+const MTIME_GRACE: Duration = Duration::from_millis(20);
 
 impl OpenFile {
     /// Buffers data that continues the last write, if that is possible without waiting.
     pub fn try_gather(&self, offset: u64, data: &[u8]) -> Gathered {
         let Ok(mut state) = self.state.try_lock() else { return Gathered::Not };
         let end = offset.saturating_add(data.len() as u64);
-        if state.lacks_room(end) || state.is_described() || self.file.is_in_snapshot() {
+        if state.needs_new_chunk(end) || state.has_object_metadata() || self.file.is_in_snapshot() {
             return Gathered::Not;
         }
-        if state.gathered.is_empty() {
-            (state.at, state.gathered_cancel) = (offset, self.cancel_flag());
+        if state.buffer.is_empty() {
+            (state.buffer_offset, state.buffer_cancel) = (offset, self.cancel_flag());
         }
-        let (at, len) = (state.at, state.gathered.len());
+        let (at, len) = (state.buffer_offset, state.buffer.len());
         let room = (WRITE_BYTES_MAX as u64 - at % WRITE_BYTES_MAX as u64) as usize - len;
-        let all = &self.client.inner.budget.gathered;
-        let full = all.load(Ordering::Relaxed) + data.len() > GATHERED_BYTES_MAX;
-        let follows = offset == at + len as u64 && !state.gathered_cancel.load(Ordering::Acquire);
+        let all = &self.client.inner.budget.buffered_bytes;
+        let full = all.load(Ordering::Relaxed) + data.len() > BUFFERED_BYTES_MAX;
+        let follows = offset == at + len as u64 && !state.buffer_cancel.load(Ordering::Acquire);
         // Leave two cases to the slow path, which can return a short count: a write beyond its chunk, and a
         // write without a known chunk that fills the buffer, and so would get the error of the flush.
-        let fits = match state.room_at(offset) {
+        let fits = match state.space_at(offset) {
             Some(in_chunk) => data.len() <= room && data.len() as u64 <= in_chunk,
             None => data.len() < room,
         };
@@ -46,9 +46,9 @@ impl OpenFile {
         }
         self.mark_written(&mut state);
         if len == 0 {
-            state.gathered.reserve(data.len().clamp(64 * 1024, WRITE_BYTES_MAX));
+            state.buffer.reserve(data.len().clamp(64 * 1024, WRITE_BYTES_MAX));
         }
-        state.gathered.extend_from_slice(data);
+        state.buffer.extend_from_slice(data);
         all.fetch_add(data.len(), Ordering::Relaxed);
         if data.len() == room { Gathered::Full } else { Gathered::Taken }
     }
@@ -69,37 +69,37 @@ impl OpenFile {
         if data.is_empty() {
             return Ok(());
         }
-        if !state.gathered.is_empty() && offset != state.gathered_to() {
+        if !state.buffer.is_empty() && offset != state.buffer_end() {
             self.send(&mut state).await?;
         }
         // Allocate first: a write that finds no space must leave the old data and its object metadata intact.
-        if state.gathered.is_empty() {
-            self.make_room(&mut state, offset..offset.saturating_add(data.len() as u64)).await?;
+        if state.buffer.is_empty() {
+            self.allocate_chunks(&mut state, offset..offset.saturating_add(data.len() as u64)).await?;
         }
         self.begin_write(&mut state).await?;
         self.mark_written(&mut state);
         let mut at = offset;
         while !data.is_empty() {
-            if !state.gathered.is_empty() && state.gathered_cancel.load(Ordering::Acquire) {
+            if !state.buffer.is_empty() && state.buffer_cancel.load(Ordering::Acquire) {
                 self.send(&mut state).await?;
             }
             if cancel.load(Ordering::Acquire) {
-                return Err(locks_are_lost().into());
+                return Err(locks_lost_refusal().into());
             }
-            if state.gathered.is_empty() {
-                (state.at, state.gathered_cancel) = (at, cancel.clone());
-                state.gathered.reserve(data.len().clamp(64 * 1024, WRITE_BYTES_MAX));
+            if state.buffer.is_empty() {
+                (state.buffer_offset, state.buffer_cancel) = (at, cancel.clone());
+                state.buffer.reserve(data.len().clamp(64 * 1024, WRITE_BYTES_MAX));
             }
             // Writes end at multiples of their maximum size, as those of a stream do. So each lies in one
             // chunk.
-            let room =
-                (WRITE_BYTES_MAX as u64 - state.at % WRITE_BYTES_MAX as u64) as usize - state.gathered.len();
+            let room = (WRITE_BYTES_MAX as u64 - state.buffer_offset % WRITE_BYTES_MAX as u64) as usize
+                - state.buffer.len();
             let (now, later) = data.split_at(data.len().min(room));
-            state.gathered.extend_from_slice(now);
-            let gathered = &self.client.inner.budget.gathered;
-            let all = gathered.fetch_add(now.len(), Ordering::Relaxed) + now.len();
+            state.buffer.extend_from_slice(now);
+            let buffer = &self.client.inner.budget.buffered_bytes;
+            let all = buffer.fetch_add(now.len(), Ordering::Relaxed) + now.len();
             (data, at) = (later, at + now.len() as u64);
-            if now.len() == room || all > GATHERED_BYTES_MAX {
+            if now.len() == room || all > BUFFERED_BYTES_MAX {
                 self.send(&mut state).await?;
             }
         }
@@ -132,12 +132,12 @@ impl OpenFile {
         let cancel = self.cancel_flag();
         let mut state = self.state.lock().await;
         self.drain(&mut state).await?;
-        if state.is_described() {
+        if state.has_object_metadata() {
             let end = self.layout(&mut state).await?.len();
-            self.make_room(&mut state, end..end + 1).await?;
+            self.allocate_chunks(&mut state, end..end + 1).await?;
         }
         self.begin_write(&mut state).await?;
-        let time_before = (state.written, state.keeps_time);
+        let time_before = (state.written, state.keeps_mtime);
         self.mark_written(&mut state);
         let deadline = self.client.inner.masters.deadline();
         // A cached layout with an open last chunk needs no refresh: if that chunk is no longer the last, it
@@ -159,7 +159,7 @@ impl OpenFile {
                     state.layout = None;
                     if e.code().is_some() {
                         // A refused record is not in the file.
-                        (state.written, state.keeps_time) = time_before;
+                        (state.written, state.keeps_mtime) = time_before;
                     }
                     return Err(e);
                 }
@@ -181,17 +181,17 @@ impl OpenFile {
 
     /// Clears the file's content tag and object metadata at the masters, if it has any.
     pub(super) async fn begin_write(&self, state: &mut State) -> Result<()> {
-        if state.is_described() {
+        if state.has_object_metadata() {
             Box::pin(self.client.inner.reports.begin_write(self.file)).await?;
         }
-        state.was_described = false;
+        state.had_object_metadata = false;
         Ok(())
     }
 
     pub(super) fn mark_written(&self, state: &mut State) {
         state.bump_version();
         state.written = Some(SystemTime::now());
-        state.keeps_time = state.made.is_some_and(|made| made.elapsed() < MOMENT);
+        state.keeps_mtime = state.made.is_some_and(|made| made.elapsed() < MTIME_GRACE);
         self.has_bytes.store(true, Ordering::Relaxed);
         self.start_timer(state);
     }
