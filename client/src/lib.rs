@@ -1,5 +1,20 @@
-//! The client library: everything that a program does with a Cairn cluster. It runs on tokio, and knows
-//! nothing of FUSE. The methods of `Client` lie in the folders of their subjects.
+//! The client library of the Cairn distributed file system. It runs on tokio, and needs no mount.
+//!
+//! ```no_run
+//! # async fn example() -> client::Result<()> {
+//! let client = client::Client::open_cluster("./cairn-data").await?;
+//! client.write("/notes/today", "tea").await?;
+//! assert_eq!(client.read("/notes/today").await?, b"tea");
+//! client.close().await;
+//! # Ok(()) }
+//! ```
+//!
+//! Start at [`Client`], which lists its methods by task. [`File`] implements tokio's I/O traits, and
+//! [`objects`] offers conditional puts by key. `client/examples/tour.rs` is a complete program.
+//!
+//! The library retries requests until [`Config::deadline`], and a retried change takes effect only once.
+//! [`Error::Refused`] means that the request changed nothing, and [`Error::code`] says why. After
+//! [`Error::Unknown`] the change may have been made, so check before you repeat it.
 
 #![warn(missing_docs)]
 
@@ -17,22 +32,11 @@ mod support;
 
 pub use admin::backup::Backup;
 pub use admin::certificates::Security;
-pub use admin::probe::Probe;
-pub use chunk::RepeatedRequests;
-pub use chunk::control::ReplicaView;
-/// The former name of `LocalRead`. An alias could not be used to import its variants.
-pub use chunk::direct_read::LocalRead as Here;
-pub use chunk::direct_read::{LARGE_BYTES, LocalRead, Uncached};
-pub use chunk::early_read::EarlyRead;
-pub use client_core::ReadAhead;
-pub use client_core::file_view;
-pub use client_core::names::{KernelInvalidation, KernelTimes};
-pub use client_core::write_behind;
 pub use common::wire::chunk_master::StoreDetails;
 pub use common::wire::client_master::{
-    Attr, ChangedFiles, ChunkInfo, ChunkReport, DrainItem, Entry, FileKind, HEALTH_RULES, Health, LockItem,
-    Loss, MaintenanceItem, MasterChange, MasterIdentity, Owner, Policy, Quota, QuotaItem, Remaining,
-    RepairItem, ReplicaCount, SetTime, SnapshotInfo, Space, Status, TrashEntry, Usage,
+    Attr, ChunkReport, DrainItem, Entry, FileKind, Health, LockItem, Loss, MaintenanceItem, MasterChange,
+    Owner, Policy, Quota, QuotaItem, Remaining, RepairItem, ReplicaCount, SetTime, SnapshotInfo, Space,
+    Status, TrashEntry, Usage,
 };
 pub use common::wire::erasure::{CodedTotals, ErasurePolicy, ErasureReport, WaitingChunks};
 pub use common::wire::figures::StoreScrub;
@@ -43,21 +47,38 @@ pub use common::{Code, ErasureCode};
 pub use common_net::Credentials;
 pub use config::Config;
 pub use file::appender::Appender;
-pub use file::open::{Gathered, KnownErrors, OpenFile, PersistentWrites, StateVersion, Unsaved};
+pub use file::open::OpenFile;
 pub use file::reader::FileReader;
 pub use file::tokio_file::File;
 pub use file::whole_files::Copied;
 pub use file::writer::{FileWriter, HOLE_BYTES_MIN};
 pub use masters::activity::set_program_name;
 pub use masters::credentials::{CredentialFile as ClientFile, credentials_dir, read_client_file};
-pub use masters::name_cache::InvalidateInKernel;
 pub use metadata::posix::Changes;
 #[expect(deprecated, reason = "programs may still use them")]
+#[doc(hidden)]
 pub use released::{DropInKernel, Found, KernelDrop, Known, Moment, Seen, Story};
 pub use stat::{CachedStat, DirEntry, ExactStat};
-pub use support::boot_time::boot_time;
 pub use support::error::Error;
-pub use support::inline_start::begin;
+
+// For the mount, the gateway and Cairn's own tools. `Here` is the former name of `LocalRead`; a deprecated
+// type alias could not be used to import the variants.
+#[doc(hidden)]
+pub use admin::probe::Probe;
+#[doc(hidden)]
+pub use chunk::direct_read::{LARGE_BYTES, LocalRead, LocalRead as Here, Uncached};
+#[doc(hidden)]
+pub use chunk::{RepeatedRequests, control::ReplicaView, early_read::EarlyRead};
+#[doc(hidden)]
+pub use client_core::{ReadAhead, file_view, names::KernelInvalidation, names::KernelTimes, write_behind};
+#[doc(hidden)]
+pub use common::wire::client_master::{ChangedFiles, ChunkInfo, HEALTH_RULES, MasterIdentity};
+#[doc(hidden)]
+pub use file::open::{Gathered, KnownErrors, PersistentWrites, StateVersion, Unsaved};
+#[doc(hidden)]
+pub use masters::name_cache::InvalidateInKernel;
+#[doc(hidden)]
+pub use support::{boot_time::boot_time, inline_start::begin};
 
 use chunk::ChunkIo;
 use common::wire::client_master::{MasterReply, MasterRequest, Mutation};
@@ -80,6 +101,28 @@ use support::waits::WaitReporter;
 pub type Result<T> = std::result::Result<T, Error>;
 
 /// A client of a cluster. Clones share its connections and caches.
+///
+/// Paths are byte strings that begin at the root of the cluster, such as `b"/logs/today"`.
+///
+/// | Task | Start with |
+/// |---|---|
+/// | Connect and disconnect | [`Self::open_cluster`], [`Self::connect`], [`Self::close`] |
+/// | Read, replace or copy a whole file | [`Self::read`], [`Self::write`], [`Self::copy`] |
+/// | Read ranges, or a stream | [`Self::open`], [`File::open`] |
+/// | Write a large file that appears atomically | [`Self::put`] |
+/// | Change a file in place | [`Self::write_at`], [`Self::truncate`], [`File`] |
+/// | Append records from many clients | [`Self::appender`] |
+/// | Inspect paths | [`Self::stat`], [`Self::list`], [`Self::list_page`], [`Self::xattrs`] |
+/// | Change names | [`Self::mkdir`], [`Self::rename`], [`Self::symlink`], [`Self::link`] |
+/// | Change attributes | [`Self::set_attr`], [`Self::change`], [`Self::set_xattr`] |
+/// | Delete and restore | [`Self::unlink`], [`Self::trash`], [`Self::undelete`] |
+/// | Use a directory as an object store | [`Self::bucket`] |
+/// | Keep snapshots | [`Self::take_snapshot`], [`Self::snapshots`], [`Self::delete_snapshot`] |
+/// | Limit space | [`Self::usage`], [`Self::set_quota`] |
+/// | Choose redundancy and tiers | [`Self::set_policy`], [`Self::set_erasure`], [`Self::set_cold_policy`] |
+/// | Monitor the cluster | [`Self::health_report`], [`Self::status`], [`Self::stores`], [`Self::events`] |
+/// | Maintain servers | [`Self::plan_stop`], [`Self::drain`], [`Self::change_masters`], [`Self::backup`] |
+/// | Grant and revoke access | [`Self::admit`], [`Self::add_s3_key`], [`Self::remove_member`] |
 #[derive(Clone)]
 pub struct Client {
     inner: Arc<Inner>,
@@ -154,6 +197,7 @@ impl Client {
 
     /// Waits for something that needs the masters; `None` if that takes too long. `floor` is the time limit on a local
     /// network. It grows with the distance of the masters.
+    #[doc(hidden)]
     pub async fn within<T>(&self, floor: Duration, work: impl Future<Output = T>) -> Option<T> {
         self.inner.masters.within(floor, work).await
     }
@@ -205,11 +249,13 @@ impl Client {
     }
 
     /// How many requests were sent, by kind of server and kind of request.
+    #[doc(hidden)]
     pub fn request_counts(&self) -> impl Iterator<Item = ((&'static str, &'static str), u64)> {
         self.inner.masters.counts().all()
     }
 
     /// How often requests to stores were repeated.
+    #[doc(hidden)]
     pub fn repeated_requests(&self) -> RepeatedRequests {
         self.inner.io.repeated_requests()
     }

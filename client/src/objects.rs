@@ -1,5 +1,5 @@
-//! Objects: the files below a directory, which are put, read, listed and deleted by their keys. Each change is
-//! atomic, and can have a condition. This folder builds on `file` and all below it.
+//! Uses the files below a directory as objects, which are put, read, listed and deleted by key. Each change
+//! is atomic, and can have a condition. Start with [`Client::bucket`].
 
 mod content_type;
 mod lengths;
@@ -80,6 +80,7 @@ impl Client {
 
 impl Bucket {
     /// A view of this bucket that acts on behalf of an S3 key, whose directory and rights then apply, too.
+    #[doc(hidden)]
     pub fn for_s3_key(&self, s3_key: ClientNumber) -> Bucket {
         Bucket { at: BucketRef { s3_key: Some(s3_key), ..self.at.clone() }, ..self.clone() }
     }
@@ -315,6 +316,7 @@ pub fn check_new_key(key: &[u8]) -> Result<()> {
 }
 
 /// Whether this is one of the characters that the name of a file can have in a key, but XML cannot express.
+#[doc(hidden)]
 pub fn is_outside_xml(c: char) -> bool {
     matches!(c, '\u{fffe}' | '\u{ffff}')
 }

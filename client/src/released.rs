@@ -19,6 +19,7 @@ pub type KernelDrop = crate::KernelInvalidation;
 #[deprecated = "now called `InvalidateInKernel`"]
 pub type DropInKernel = crate::InvalidateInKernel;
 
+#[doc(hidden)]
 impl Client {
     #[deprecated = "now called `lookup_with_chunk`"]
     pub async fn look(&self, path: &[u8]) -> Result<CachedStat> {
@@ -74,6 +75,7 @@ impl Client {
     }
 }
 
+#[doc(hidden)]
 impl OpenFile {
     /// Does nothing: the masters know of a truncation when `truncate` returns.
     #[deprecated = "`truncate` leaves nothing to be done later"]

@@ -31,6 +31,7 @@ impl CachedStat {
     }
 
     /// Whether a later answer has the same length and last sequence number as the primary has reported.
+    #[doc(hidden)]
     pub fn agrees(&self, seen: &ExactStat) -> bool {
         self.reported_length.is_some_and(|l| (l.length, l.serial) == (seen.attr.length, seen.serial))
     }
@@ -128,6 +129,7 @@ impl ExactStat {
     }
 
     /// The state of a new file without data, and with this chunk.
+    #[doc(hidden)]
     pub fn of_new(attr: Attr, chunk: Option<ChunkInfo>) -> ExactStat {
         CachedStat::new(attr, chunk).into_new()
     }

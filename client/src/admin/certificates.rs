@@ -90,6 +90,7 @@ impl Client {
     }
 
     /// For administrators: the present paths of directories to which members are limited. Masters of an earlier build return no paths.
+    #[doc(hidden)]
     pub async fn paths_of_directories(&self, directories: &[FileId]) -> Result<BTreeMap<FileId, Vec<u8>>> {
         let mut paths = BTreeMap::new();
         for directories in directories.chunks(PATHS_AT_A_TIME) {
@@ -210,11 +211,13 @@ impl Client {
     ///
     /// # Errors
     /// The file cannot be written, or the masters do not answer.
+    #[doc(hidden)]
     pub async fn renew_now(&self) -> std::result::Result<(), String> {
         self.inner.masters.certificate().renew_now(&self.inner.masters).await
     }
 
     /// The authorities that the masters trust: two during a rotation, and otherwise one.
+    #[doc(hidden)]
     pub async fn trusted_authorities(&self) -> Result<Vec<PublicKey>> {
         Ok(self.inner.masters.certify().await?.1)
     }

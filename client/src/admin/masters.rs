@@ -38,17 +38,18 @@ impl Client {
     }
 
     /// The identity of the master at an address; `None` if there is none.
+    #[doc(hidden)]
     pub async fn identity_of(&self, addr: &str) -> Option<MasterIdentity> {
         self.inner.masters.identity_of(addr).await
     }
 
-    /// The requests that took long at the master at an address, the latest first; `None` if it does not answer, or is
-    /// of an earlier build.
+    /// Like `list_slow_requests`, with `None` for any failure.
+    #[doc(hidden)]
     pub async fn slow_requests_of(&self, addr: &str) -> Option<Vec<SlowRequest>> {
         self.list_slow_requests(addr).await.ok()
     }
 
-    /// Like [`Self::slow_requests_of`], but returns the reason for a failure.
+    /// The requests that took long at the master at an address, the latest first.
     pub async fn list_slow_requests(&self, addr: &str) -> Result<Vec<SlowRequest>> {
         let (began, request) = (Instant::now(), MasterRequest::SlowRequests);
         let late = |last: String| {

@@ -25,6 +25,7 @@ pub enum Probe {
     Unreachable(String),
 }
 
+#[doc(hidden)]
 impl Client {
     /// Sends a store a frame of the maximum size. The store refuses it without writing anything, because it belongs
     /// to a write that would be too long.

@@ -30,11 +30,13 @@ impl Client {
     }
 
     /// The configuration of a chunk.
+    #[doc(hidden)]
     pub async fn config(&self, handle: ChunkHandle) -> Result<ChunkConfig> {
         self.inner.io.chunk_config(handle).await
     }
 
     /// The state of a chunk at one of its replicas.
+    #[doc(hidden)]
     pub async fn replica(&self, config: &ChunkConfig, store: StoreId) -> Result<ReplicaView> {
         let view = self.inner.io.stat_replica(config, store).await;
         let what = || format!("{} on {store}", config.handle);
@@ -43,6 +45,7 @@ impl Client {
 
     /// Reads a range of a chunk from one of its replicas: at most `PIECE_BYTES_MAX`, or less if the chunk
     /// ends before. The data is verified. `Code::Corrupt` means that the replica is damaged.
+    #[doc(hidden)]
     pub async fn read_replica(
         &self,
         config: &ChunkConfig,
@@ -56,6 +59,7 @@ impl Client {
 
     /// Reads whole blocks of the strip that a store has of a coded chunk: at most `PIECE_BYTES_MAX`. The data is verified,
     /// and never decoded. `Code::Corrupt` means that the strip is damaged or missing.
+    #[doc(hidden)]
     pub async fn read_strip(
         &self,
         config: &ChunkConfig,
@@ -69,6 +73,7 @@ impl Client {
     }
 
     /// Reports a replica that differs from the others. The masters remove it and add a new one.
+    #[doc(hidden)]
     pub async fn condemn(&self, handle: ChunkHandle, epoch: common::Epoch, store: StoreId) -> Result<()> {
         self.ask(MasterRequest::Condemn { handle, epoch, store }).await.map(drop)
     }

@@ -14,6 +14,7 @@ pub(super) const NO_S3_KEYS: &str = "the masters do not know S3 keys and gateway
 
 impl Client {
     /// The valid S3 keys whose directories lie within that of this client, which must be a gateway.
+    #[doc(hidden)]
     pub async fn s3_keys(&self) -> Result<Vec<S3Key>> {
         let request = |last: Option<&S3Key>| {
             MasterRequest::Access(AccessRequest::S3Keys { after: last.map(|key| key.client) })

@@ -95,6 +95,7 @@ impl Client {
     }
 
     /// Whether deleted files will make space on full disks, for writers that wait for it.
+    #[doc(hidden)]
     pub async fn frees_space(&self) -> bool {
         self.inner.io.frees_space().await
     }

@@ -49,8 +49,8 @@ impl Default for Budget {
     }
 }
 
-/// An open file. All users of the object see each other's writes. These are on the servers after a few seconds,
-/// and after `sync`.
+/// A file that tasks share for buffered reads and writes at any offset; [`File`](crate::File) adds a
+/// position. All users see each other's writes, which reach the servers within seconds, or on `sync`.
 pub struct OpenFile(Arc<Shared>);
 
 /// The state of an open file, shared between its user and the flush timer.
@@ -155,18 +155,20 @@ pub enum Unsaved {
 }
 
 impl OpenFile {
-    /// Opens a file that was just looked up.
+    /// Opens a file that was just looked up with [`Client::stat_with_layout`].
     pub fn new(client: &Client, seen: &ExactStat) -> OpenFile {
         OpenFile::opened(client, seen, None)
     }
 
     /// Opens a file that the masters have just created.
+    #[doc(hidden)]
     pub fn made(client: &Client, seen: &ExactStat) -> OpenFile {
         OpenFile::opened(client, seen, Some(Instant::now()))
     }
 
     /// Opens a file that an earlier process had open, without a lookup. `may_be_described` tells whether the masters know
     /// `BeginWrite`.
+    #[doc(hidden)]
     pub fn resumed(client: &Client, file: FileId, chunk_bytes: u64, may_be_described: bool) -> OpenFile {
         OpenFile::with(
             client,
@@ -204,6 +206,7 @@ impl OpenFile {
 
     /// Retries writes with an unknown outcome under new ids, while the returned guard lives. Use this only
     /// for a file that no other client knows: a retry could overwrite another client's data.
+    #[doc(hidden)]
     pub fn persist(&self) -> PersistentWrites {
         self.persistent.fetch_add(1, Ordering::AcqRel);
         PersistentWrites(self.persistent.clone())
@@ -211,11 +214,13 @@ impl OpenFile {
 
     /// Registers a callback that tells whether no other client can know this new file yet. While that holds, overwrites need no
     /// announcement. Only the first call counts.
+    #[doc(hidden)]
     pub fn keep_private_while(&self, is_private: impl Fn() -> bool + Send + Sync + 'static) {
         self.is_private.get_or_init(|| Box::new(is_private));
     }
 
     /// Whether data was written through this object.
+    #[doc(hidden)]
     pub fn has_bytes(&self) -> bool {
         self.has_bytes.load(Ordering::Relaxed)
     }
@@ -227,6 +232,7 @@ impl OpenFile {
     }
 
     /// Like `is_clean`, for a handle that has already seen the errors up to `known`.
+    #[doc(hidden)]
     pub fn is_clean_for(&self, known: KnownErrors) -> bool {
         let Ok(state) = self.state.try_lock() else { return false };
         state.is_flushed() && state.written.is_none() && !self.failures.has_new(known)
@@ -234,11 +240,13 @@ impl OpenFile {
 
     /// What a crash would lose now, for a handle that has seen the errors up to `known`. An undelivered error
     /// counts as data, and so does a file whose state is locked.
+    #[doc(hidden)]
     pub fn unsaved(&self, known: KnownErrors) -> Unsaved {
         self.state.try_lock().map_or(Unsaved::Data, |state| self.unsaved_of(&state, known))
     }
 
     /// Like `unsaved`, but waits for the file's lock, and calls `tell` with the result while holding it.
+    #[doc(hidden)]
     pub async fn tell_unsaved(&self, known: KnownErrors, tell: impl FnOnce(Unsaved)) {
         tell(self.unsaved_of(&*self.state.lock().await, known));
     }
@@ -261,6 +269,7 @@ impl OpenFile {
 
     /// If there are unreported writes: the file's length, and the time of the last write unless the mtime was
     /// set since.
+    #[doc(hidden)]
     pub async fn known(&self) -> Result<Option<(u64, Option<SystemTime>)>> {
         let mut state = self.state.lock().await;
         if state.written.is_none() {
@@ -278,6 +287,7 @@ impl OpenFile {
     }
 
     /// The current version. If it is unchanged after a lookup, the lookup is newer than what is known here.
+    #[doc(hidden)]
     pub async fn moment(&self) -> StateVersion {
         self.state.lock().await.version
     }
@@ -285,6 +295,7 @@ impl OpenFile {
     /// Discards the cached layout, because another client may have changed the file. `seen` is the result of
     /// `moment` and a lookup made after it. The lookup's layout is adopted unless the file has changed
     /// locally since; otherwise the next access fetches the layout.
+    #[doc(hidden)]
     pub async fn revalidate(&self, seen: Option<(StateVersion, ExactStat)>) {
         let mut state = self.state.lock().await;
         let seen = seen.filter(|(since, _)| state.is_flushed() && *since == state.version);
@@ -294,6 +305,7 @@ impl OpenFile {
     }
 
     /// Like `Client::add_recent_length`, with what was written here since.
+    #[doc(hidden)]
     pub async fn add_recent_length(&self, known: &mut CachedStat) {
         let state = self.state.lock().await;
         let own = state.layout.as_ref().and_then(|layout| layout.chunks().last());
@@ -305,6 +317,7 @@ impl OpenFile {
 
     /// Merges this client's unreported writes into a lookup that was sent at `asked`. Later reads and writes
     /// see all changes that other clients made before that time.
+    #[doc(hidden)]
     pub async fn exact_stat(&self, mut known: CachedStat, mut asked: Instant) -> Result<ExactStat> {
         let mut state = self.state.lock().await;
         if state.version.0 >= Some(asked) || self.client.reported_since(self.file, asked) {
@@ -358,6 +371,7 @@ impl OpenFile {
 
     /// Reads a range from the disk of a store on this host, on the calling thread, if that has to wait for
     /// nothing but the disk. Returns less than requested only at the end of the file.
+    #[doc(hidden)]
     pub fn try_read(&self, offset: u64, out: &mut [u8], uncached: Uncached) -> LocalRead {
         let layout = || {
             let state = self.state.try_lock().ok()?;
@@ -373,6 +387,7 @@ impl OpenFile {
 
     /// Whether the client knows where a range is on disks of this host, so that it can read it directly. If
     /// not, it asks the stores.
+    #[doc(hidden)]
     pub async fn is_placed(&self, offset: u64, len: u64) -> bool {
         let layout = self.layout(&mut *self.state.lock().await).await;
         match layout {

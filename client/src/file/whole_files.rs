@@ -29,6 +29,7 @@ pub struct Copied {
 
 impl Client {
     /// Reads a file with one sealed chunk without asking the masters. `None` for any other file, or if the read fails.
+    #[doc(hidden)]
     pub async fn read_sealed(&self, known: CachedStat) -> Option<bytes::Bytes> {
         let chunk = known.chunk.filter(|chunk| known.attr.count == 1 && chunk.config.sealed.is_some())?;
         let layout = std::sync::Arc::new(client_core::Layout::new(vec![chunk], 0));

@@ -6,6 +6,7 @@ use common::wire::client_master::{MasterReply, MasterRequest, Mutation};
 use common::wire::delegation::{DelegationReply, DelegationRequest, DirectoryRecalls};
 use std::time::Instant;
 
+#[doc(hidden)]
 impl Client {
     /// Registers this client for delegations of directories, under a new id. From now on its requests about names
     /// do not make the masters recall its own delegations.

@@ -11,6 +11,7 @@ use std::time::Instant;
 impl Client {
     /// Registers this client for lock delegations under a new id. They last as long as the client calls
     /// `recalls` regularly. If it loses them, the stores refuse the writes that it has begun from now on.
+    #[doc(hidden)]
     pub async fn begin_locks(&self, name: String) -> Result<ClientId> {
         let ids = random_writer_ids();
         self.inner.io.writer().switch_to(ids);
@@ -21,6 +22,7 @@ impl Client {
     /// Requests the delegation of a range. Returns all ranges that are delegated in the file, and whether
     /// that is the whole file only because no other client has asked. Refused with `Locked` or `Recalled`:
     /// then `lock_conflict` waits. With `patient`, the request waits behind those that came before.
+    #[doc(hidden)]
     pub async fn claim(
         &self,
         holder: ClientId,
@@ -36,6 +38,7 @@ impl Client {
 
     /// Releases the delegated ranges of a file, except for `keep`. `recalled` says that another client has
     /// requested them.
+    #[doc(hidden)]
     pub async fn unclaim(
         &self,
         holder: ClientId,
@@ -47,12 +50,14 @@ impl Client {
     }
 
     /// Releases all lock delegations, and ends the registration.
+    #[doc(hidden)]
     pub async fn end_locks(&self, holder: ClientId) -> Result<()> {
         self.mutate(Mutation::EndLocks { holder }).await.map(drop)
     }
 
     /// Asks which delegations this client shall return, and renews its lock lease. Refused with `ClientEnded`
     /// if the delegations are lost.
+    #[doc(hidden)]
     pub async fn recalls(&self, holder: ClientId, deadline: Instant) -> Result<Vec<Lockable>> {
         let reply = self.inner.masters.ask_until(&MasterRequest::Recalls { holder }, deadline).await?;
         unpack!(reply, Recalls, "recalls")
@@ -61,6 +66,7 @@ impl Client {
     /// Waits until a range can probably be delegated (`None`), or until the conflicting lock is known. With
     /// `patient` it also waits for locks that are in use. Refused with `Recalled` if neither happens within
     /// `LOCK_WAIT_MS`: then ask again.
+    #[doc(hidden)]
     pub async fn lock_conflict(
         &self,
         holder: ClientId,

@@ -29,6 +29,7 @@ impl Client {
     }
 
     /// What the masters know of a path.
+    #[doc(hidden)]
     pub async fn lookup_with_chunk(&self, path: &[u8]) -> Result<CachedStat> {
         let reply = self.ask(MasterRequest::Lookup { path: path.into() }).await?;
         let known = CachedStat::of_reply(reply, "look")?;
@@ -38,6 +39,7 @@ impl Client {
 
     /// Completes a lookup with the length of an open file from its primary. If the file was truncated in the
     /// meantime, it is looked up again.
+    #[doc(hidden)]
     pub async fn exact_stat(&self, mut known: CachedStat) -> Result<ExactStat> {
         let (file, deadline) = (known.attr.file, self.inner.masters.deadline());
         loop {
@@ -102,6 +104,7 @@ impl Client {
     }
 
     /// Like `list_page`, with a lookup of each entry and whether it has extended attributes.
+    #[doc(hidden)]
     pub async fn list_page_plus(
         &self,
         path: &[u8],
@@ -174,11 +177,13 @@ impl Client {
     }
 
     /// All chunks of a file, with the exact length of the last one.
+    #[doc(hidden)]
     pub async fn layout(&self, file: FileId) -> Result<Layout> {
         self.inner.layouts.fetch_exact(file).await
     }
 
     /// Like `layout`, but with the length of an open last chunk as the masters know it.
+    #[doc(hidden)]
     pub async fn reported_layout(&self, file: FileId) -> Result<Layout> {
         self.inner.layouts.fetch_reported(file).await
     }

@@ -14,6 +14,7 @@ fn dir_entry(name: Vec<u8>, known: CachedInode) -> DirEntry {
     DirEntry { name, may_have_xattrs: !known.lacks_xattrs, known: known.into() }
 }
 
+#[doc(hidden)]
 impl Client {
     fn name_cache(&self) -> Option<&Arc<NameCache>> {
         self.inner.masters.name_cache()

@@ -82,29 +82,34 @@ impl Client {
     ///
     /// # Errors
     /// The masters cannot be reached. The reports stay in the queue.
+    #[doc(hidden)]
     pub async fn send_reports(&self) -> Result<()> {
         self.inner.reports.send().await
     }
 
     /// Time of the last write to a file, if its report was sent recently or still waits. In nanoseconds since
     /// 1970.
+    #[doc(hidden)]
     pub fn reported_mtime(&self, file: FileId) -> Option<i64> {
         self.inner.reports.reported_mtime(file)
     }
 
     /// Time of the last write to a file, if the masters' answer to a request that was sent at this time may
     /// lack it. In nanoseconds since 1970.
+    #[doc(hidden)]
     pub fn unconfirmed_mtime(&self, file: FileId, asked: Instant) -> Option<i64> {
         self.inner.reports.unconfirmed_mtime(file, asked)
     }
 
     /// Whether a report of a file was created since then. If so, an earlier answer of the masters is out of
     /// date, even if the file has been closed here in the meantime.
+    #[doc(hidden)]
     pub fn reported_since(&self, file: FileId, since: Instant) -> bool {
         self.inner.reports.reported_since(file, since)
     }
 
     /// Prepares for a change of the file's time: reports of earlier writes must not change it afterwards.
+    #[doc(hidden)]
     pub async fn forget_mtime(&self, file: FileId) {
         self.inner.reports.forget_mtime(file).await
     }

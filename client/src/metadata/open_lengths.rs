@@ -69,6 +69,7 @@ impl LastChunks {
     }
 }
 
+#[doc(hidden)]
 impl Client {
     /// Asks the primary of an open last chunk for the length, once. If it does not answer, `exact_stat`
     /// repeats the request.

@@ -1,4 +1,4 @@
-//! Operations that only mounts need: owners, links, special files, extended attributes, open deleted files.
+//! POSIX operations, mainly for mounts: owners, links, special files, extended attributes, unlinked files.
 
 use crate::masters::unpack;
 use crate::stat::ReportedLength;
@@ -44,6 +44,7 @@ impl Client {
 
     /// Creates a file with this owner. With `chunk` it also gets its first chunk, because data will follow
     /// soon.
+    #[doc(hidden)]
     pub async fn make_file(&self, path: Vec<u8>, mode: u32, owner: Owner, chunk: bool) -> Result<ExactStat> {
         let asked = Instant::now();
         let made = self.create_file(path, mode, owner, true, chunk).await?;
@@ -103,6 +104,7 @@ impl Client {
 
     /// Renames atomically, and returns the attributes of the renamed inode. `user` is as in
     /// [`Self::exchange`].
+    #[doc(hidden)]
     pub async fn move_name(
         &self,
         from: Vec<u8>,
@@ -145,12 +147,14 @@ impl Client {
     ///
     /// # Errors
     /// `QuotaExceeded` or `DiskFull`.
+    #[doc(hidden)]
     pub async fn check_room(&self, file: FileId, length: u64, range: std::ops::Range<u64>) -> Result<()> {
         let request = MasterRequest::RoomFor { file, length, start: range.start, end: range.end };
         crate::support::error::if_supported(self.ask(request).await).map(drop)
     }
 
     /// Keeps the masters from deleting any of these open files that have been unlinked, for another period.
+    #[doc(hidden)]
     pub async fn hold(&self, files: &[FileId]) -> Result<()> {
         for files in self.orphans_among(files).await?.chunks(ORPHANS_MAX) {
             self.mutate(Mutation::KeepOrphans { files: files.to_vec() }).await?;
@@ -159,6 +163,7 @@ impl Client {
     }
 
     /// Filters `files` for orphans: files that still exist, but have no name.
+    #[doc(hidden)]
     pub async fn orphans_among(&self, files: &[FileId]) -> Result<Vec<FileId>> {
         let mut orphans = vec![];
         for files in files.chunks(ORPHANS_MAX) {

@@ -5,6 +5,7 @@ use crate::support::error::if_supported;
 use crate::{Client, Result};
 use common::wire::client_master::{ChangedFiles, MasterRequest};
 
+#[doc(hidden)]
 impl Client {
     /// Files and directories that other clients have changed since an earlier answer
     /// (`ChangedFiles::until_ns`), or in the last seconds. `None` if the masters are of an earlier version

@@ -37,6 +37,7 @@ impl Seals {
     }
 }
 
+#[doc(hidden)]
 impl Client {
     /// Seals the last chunk of a file soon, if it is open.
     pub(crate) fn seal_later(&self, file: FileId, config: &ChunkConfig) {

@@ -11,6 +11,7 @@ use std::time::SystemTime;
 /// A request number higher than any that a client really uses.
 const FENCE_REQUEST_NUMBER: u64 = 1 << 62;
 
+#[doc(hidden)]
 impl Client {
     /// Calls `watcher` with the id under which this client changes metadata: now, and before each new id is
     /// used.
@@ -20,7 +21,6 @@ impl Client {
 
     /// Writes to stores under `ids` from now on, or under fresh ids. `watcher` is called with each set of ids
     /// before any write uses it, and returns a guard that is dropped after the last such write.
-    #[doc(hidden)]
     pub fn write_under<T: Send + Sync + 'static>(
         &self,
         ids: Option<WriterIds>,
@@ -32,7 +32,6 @@ impl Client {
 
     /// Makes the stores refuse each write of an ended client that is still on its way to them. Masters of earlier builds cannot
     /// do that.
-    #[doc(hidden)]
     pub async fn fence_writes(&self, ended: WriterIds) -> Result<()> {
         match self.mutate(Mutation::Fence { last: ended.fence() }).await {
             Err(error) if error.is_unsupported() => Ok(()),

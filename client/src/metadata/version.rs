@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 /// How often the masters are polled for their version.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
+#[doc(hidden)]
 impl Client {
     /// Waits until the masters have agreed on a state machine version with this feature, like `wait_for_rules`.
     pub async fn wait_for_feature(&self, feature: Feature, waits: impl FnMut(&str)) -> Result<Vec<String>> {

@@ -8,6 +8,7 @@ use common::wire::objects::{BucketRef, LEFT_OUT_MAX, ObjectReply, Source};
 use common::wire::path::inode_path;
 use common::{Code, FileId, Refusal};
 
+#[doc(hidden)]
 impl Bucket {
     /// The directory of an upload, whose keys are its parts. It can lie outside the directory of an S3 key, so the
     /// rights of this client alone apply: check with `stat_to_write` that the S3 key may write the upload's key.

@@ -37,6 +37,7 @@ impl OpenFile {
     ///
     /// # Errors
     /// There is no space, or data of earlier writes cannot be sent. The file has the same contents and length as before.
+    #[doc(hidden)]
     pub async fn room_for(&self, offset: u64, len: usize) -> Result<usize> {
         check_writable(self.file)?;
         let mut state = self.state.lock().await;

@@ -31,6 +31,7 @@ impl OpenFile {
     ///
     /// # Errors
     /// The last error of a write, even if another handle has got it already.
+    #[doc(hidden)]
     pub async fn sync_for(&self, known: KnownErrors) -> Result<()> {
         let mut state = self.state.lock().await;
         self.drain(&mut state).await?;
@@ -40,6 +41,7 @@ impl OpenFile {
 
     /// Like `sync_for`, for a file with `PersistentWrites`. Returns `false` if writes are still in flight
     /// after the request timeout; they keep retrying.
+    #[doc(hidden)]
     pub async fn sync_persistently(&self, known: KnownErrors) -> Result<bool> {
         let mut state = self.state.lock().await;
         match self.drain(&mut state).await {
@@ -54,17 +56,20 @@ impl OpenFile {
     }
 
     /// The error cursor for a handle that was just opened, or has just got an error.
+    #[doc(hidden)]
     pub fn known_errors(&self) -> KnownErrors {
         self.failures.delivered()
     }
 
     /// The last write error after `known`, without marking it as delivered.
+    #[doc(hidden)]
     pub fn untold_error(&self, known: KnownErrors) -> Option<Error> {
         self.failures.peek(known)
     }
 
     /// Records an error inherited from the previous worker process. Returns the cursor for handles that have
     /// already got the error.
+    #[doc(hidden)]
     pub fn inherit_error(&self, error: Error) -> KnownErrors {
         self.failures.add(error);
         let _ = self.failures.since(KnownErrors::default());
@@ -72,6 +77,7 @@ impl OpenFile {
     }
 
     /// Records a deferred error of an operation that has already returned success. `sync` returns the error.
+    #[doc(hidden)]
     pub async fn fails(&self, error: Error) {
         self.failures.add(error);
     }
@@ -143,6 +149,7 @@ impl OpenFile {
     }
 
     /// Prepares for a change of the file's time: earlier writes must not change it afterwards.
+    #[doc(hidden)]
     pub async fn forget_time(&self) {
         let mut state = self.state.lock().await;
         self.end_announcement(&mut state).await;
@@ -154,6 +161,7 @@ impl OpenFile {
 
     /// Calls `forget_time`, and then runs `change`, which sets the file's mtime. If `change` fails, earlier
     /// writes determine the mtime again.
+    #[doc(hidden)]
     pub async fn set_time_by<T, E>(
         &self,
         change: impl Future<Output = std::result::Result<T, E>>,
@@ -168,6 +176,7 @@ impl OpenFile {
     }
 
     /// Like `forget_time`, without waiting. It takes its place in the queue for the file's lock at once, so later writes come after it.
+    #[doc(hidden)]
     pub fn forget_time_in_turn(self: Arc<Self>) {
         begin(&Handle::current(), unconstrained(async move { self.forget_time().await }));
     }
@@ -182,6 +191,7 @@ impl OpenFile {
     }
 
     /// Schedules the seal of the last chunk. Call this when the file is complete and has no more writers.
+    #[doc(hidden)]
     pub fn seal_later(&self) {
         let Ok(state) = self.state.try_lock() else { return };
         let last = state.layout.as_ref().and_then(|layout| layout.chunks().last());

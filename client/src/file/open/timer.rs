@@ -71,6 +71,7 @@ async fn run(timer: Weak<Timer>) {
     }
 }
 
+#[doc(hidden)]
 impl Client {
     /// Registers a callback that runs before each write attempt. It calls `OpenFile::abandon` if locks are lost, which a
     /// machine that was suspended may not have noticed yet.

@@ -21,6 +21,7 @@ const MTIME_GRACE: Duration = Duration::from_millis(20);
 
 impl OpenFile {
     /// Buffers data that continues the last write, if that is possible without waiting.
+    #[doc(hidden)]
     pub fn try_gather(&self, offset: u64, data: &[u8]) -> Gathered {
         let Ok(mut state) = self.state.try_lock() else { return Gathered::Not };
         let end = offset.saturating_add(data.len() as u64);
@@ -55,6 +56,7 @@ impl OpenFile {
 
     /// Starts to send the buffered data, waiting only for the limits on data in flight. `sync` also returns
     /// any error.
+    #[doc(hidden)]
     pub async fn send_gathered(&self) -> Result<()> {
         let mut state = self.state.lock().await;
         self.send(&mut state).await
@@ -198,6 +200,7 @@ impl OpenFile {
 
     /// Discards writes after the loss of the lock under which they were made: buffered data is not sent, and
     /// data in flight is not sent again. If there is any, `sync` returns an error.
+    #[doc(hidden)]
     pub fn abandon(&self) {
         std::mem::take(&mut *self.cancel.lock().expect("never poisoned")).store(true, Ordering::Release);
     }
