@@ -36,7 +36,6 @@ const ADDRESS_LOOKUP_TIMEOUT: Duration = Duration::from_millis(100);
 /// Pause between retries while no server is available or has free space.
 pub(crate) const SPACE_PAUSE: Duration = Duration::from_millis(100);
 
-/// A failed attempt: the reason, and what to do next.
 pub(crate) struct FailedAttempt {
     pub last: String,
     /// The refusal, if a server has answered.
@@ -56,8 +55,7 @@ impl FailedAttempt {
     fn refused(refusal: Refusal) -> FailedAttempt {
         let next =
             if refusal.code == Code::NoSuchStore { RetryAction::Refresh } else { retry_action(refusal.code) };
-        // A store without a lease serves no requests. If a client reports it, the masters choose another
-        // primary.
+        // A store without a lease serves nothing. Reporting it makes the masters choose another primary.
         let silent = refusal.code == Code::NotInSession;
         FailedAttempt { last: refusal.to_string(), refusal: Some(refusal), next, silent }
     }
@@ -88,12 +86,10 @@ pub(crate) struct ChunkIo {
     conns: Conns,
     writer: Writer,
     hedge: Mutex<Hedge>,
-    /// The counters that `RepeatedRequests` reports.
     retries: AtomicU64,
     hedged_reads: AtomicU64,
     /// Timeout for sending data along a chain of stores.
     push_timeout: Mutex<Timeout>,
-    /// Stores on this host.
     local: Arc<LocalStores>,
     /// The callback of `Client::look_before_sending`.
     before_sending: OnceLock<Box<dyn Fn() + Send + Sync>>,
@@ -159,8 +155,7 @@ impl ChunkIo {
         stores
     }
 
-    /// The timeouts for a transfer: `near` on a local network. A distant client waits up to its deadline, as
-    /// long as data moves.
+    /// The timeouts for a transfer: `near` on a local network, else up to the deadline while data moves.
     fn timeouts_for(&self, conn: &Conn, near: Patience) -> Patience {
         match is_far(conn.round_trip()) {
             true => Patience { most: near.most.max(self.config.deadline), ..near },

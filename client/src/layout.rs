@@ -14,8 +14,7 @@ use common::{Code, FileId, Serial};
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Whether the chunk has changed since the write was planned, because another client has sealed, truncated or
-/// deleted it.
+/// Whether an error means that another client has sealed, truncated or deleted the chunk meanwhile.
 pub(crate) fn has_chunk_changed(error: &Error) -> bool {
     let moved = [Code::Sealed, Code::ChunkFull, Code::BeyondEnd, Code::NoSuchChunk, Code::WrongChunkIndex];
     matches!(error, Error::Refused(r) if moved.contains(&r.code))

@@ -149,8 +149,7 @@ impl Client {
         Client::connect_with(config, WaitReporter::default()).await
     }
 
-    /// Connects to a cluster. If something takes longer than a second, `tell` is called with what the client
-    /// waits for.
+    /// Like [`Self::connect`]. Whenever a wait exceeds a second, `tell` is called with its subject.
     pub async fn connect_telling(
         config: Config,
         tell: impl Fn(&dyn std::fmt::Display) + Send + Sync + 'static,
@@ -166,8 +165,7 @@ impl Client {
         })
     }
 
-    /// Creates a client that connects when it is first used. So it can also send requests that need no
-    /// leader.
+    /// Creates a client that connects on first use, and so can be created while there is no leader.
     pub fn new(config: Config) -> Result<Client> {
         Client::unconnected(config, WaitReporter::default())
     }
@@ -254,7 +252,6 @@ impl Client {
         self.inner.masters.counts().all()
     }
 
-    /// How often requests to stores were repeated.
     #[doc(hidden)]
     pub fn repeated_requests(&self) -> RepeatedRequests {
         self.inner.io.repeated_requests()

@@ -33,7 +33,6 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::time::timeout_at;
 
-/// Time limit for asking one master for its state.
 pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The error text for a mutation that is too old to be retried safely.
@@ -58,7 +57,6 @@ pub(crate) use unpack;
 pub(crate) struct Masters {
     config: Arc<Config>,
     group: common_net::Masters,
-    /// How the client introduces itself to servers.
     introduction: Introduction,
     requests: Requests,
     certificate: Arc<Certificate>,
@@ -67,7 +65,6 @@ pub(crate) struct Masters {
     leader_clock: LeaderClock,
     /// The id under which this client has delegations of directories, if it has any.
     holder: Mutex<Option<ClientId>>,
-    /// The names and attributes that a mount has in its cache.
     names: OnceLock<Arc<NameCache>>,
     waits: WaitReporter,
     counts: RequestCounts,
@@ -78,7 +75,6 @@ pub(crate) struct Masters {
     has_repeated: AtomicBool,
 }
 
-/// How long to wait for the answer to a request.
 fn wait_for(request: &MasterRequest) -> Wait {
     use AccessRequest::{Admit, FinishRotation, FinishRotationAnyway, Remove, Rotate, SetSecurity};
     use MasterRequest::{Access, AddMaster, Cache, ChangeMasters, DelegationRecalls, LockConflict};
@@ -157,17 +153,14 @@ impl Masters {
         self.group.cluster()
     }
 
-    /// Sends requests about names with this id from now on.
     pub fn set_delegation_holder(&self, holder: ClientId) {
         *self.holder.lock().expect("never poisoned") = Some(holder);
     }
 
-    /// What this client caches for a mount.
     pub fn name_cache(&self) -> Option<&Arc<NameCache>> {
         self.names.get()
     }
 
-    /// When a request that begins now is given up.
     pub fn deadline(&self) -> Instant {
         Instant::now() + self.config.deadline
     }
@@ -213,7 +206,6 @@ impl Masters {
         }
     }
 
-    /// The state of the cluster, from the leader.
     pub async fn status(self: &Arc<Self>) -> Result<Status> {
         unpack!(self.ask(MasterRequest::Status).await?, Status, "status")
     }

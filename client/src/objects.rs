@@ -142,8 +142,7 @@ impl Bucket {
         delimited: bool,
         limit: u32,
     ) -> Result<ObjectPage> {
-        // Truncate overlong arguments, which might not fit into a request. No key is that long, so the result
-        // is the same.
+        // Overlong arguments might not fit into a request. No key is that long, so truncate them.
         let cut = |text: &[u8]| text[..text.len().min(2 * KEY_BYTES_MAX)].to_vec();
         let (bucket, prefix, after) = (self.at.clone(), cut(prefix), cut(after));
         let request = ListObjects { bucket, prefix, after, delimited, limit };
@@ -218,8 +217,7 @@ impl Bucket {
     /// The object keeps its modification time and its tag, but gets another version.
     pub async fn set_attribute(&self, object: &Object, name: &[u8], value: Option<&[u8]>) -> Result<()> {
         match self.client.set_xattr(inode_path(object.info.version.file), name, value, None).await {
-            // Another client has removed the attribute or the object. Treat that as if it had happened just
-            // after this call.
+            // Another client has removed the attribute or object, which may as well have happened later.
             Err(error) if matches!(error.code(), Some(Code::NoSuchAttribute | Code::NoSuchFileId)) => Ok(()),
             done => done,
         }

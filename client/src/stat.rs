@@ -109,7 +109,6 @@ pub struct ExactStat {
     pub reported_times: (i64, i64),
     /// The log time at which the masters have read this for a mount with a cache; else 0.
     pub read_ns: u64,
-    /// The chunks, if they are known.
     pub(crate) layout: Option<Layout>,
 }
 
@@ -121,8 +120,7 @@ impl From<Attr> for ExactStat {
 }
 
 impl ExactStat {
-    /// The mtime and ctime, which identify a version of the file's data. `None` while the data can change
-    /// without changing them.
+    /// The mtime and ctime as a version of the data. `None` while unreported overwrites are possible.
     pub fn version(&self) -> Option<(i64, i64)> {
         let overwriting = self.attr.kind == FileKind::File && self.attr.device & OVERWRITING != 0;
         (!overwriting).then_some(self.reported_times)

@@ -1,5 +1,4 @@
-//! Utilities for all other modules: errors, clocks, backoff and request numbering. Imports none of these
-//! modules.
+//! Errors, clocks, backoff and request numbering for the other modules, none of which it imports.
 
 pub(crate) mod backoff;
 pub(crate) mod boot_time;

@@ -61,7 +61,6 @@ pub struct Measured {
     /// Modification time and change time, in nanoseconds since 1970.
     pub times: (i64, i64),
     pub rights: Rights,
-    /// When `length` was measured.
     pub age: Age,
 }
 
@@ -82,8 +81,7 @@ pub enum WritePath {
     Direct,
 }
 
-/// Pages to invalidate before the kernel gets the reply to a direct write. Call `FileView::dropped`
-/// afterwards.
+/// Pages to invalidate before the reply to a direct write. Call `FileView::dropped` afterwards.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StalePages {
     /// Begins at the old end of the file.
@@ -102,7 +100,6 @@ enum LengthOrder {
     Unknown,
 }
 
-/// The attributes that the kernel may have cached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum CachedAttributes {
     Nothing,
@@ -115,8 +112,7 @@ enum CachedAttributes {
 /// The owner of one file's length and version on a mount. It lives as long as the kernel knows the file.
 #[derive(Debug)]
 pub struct FileView {
-    /// The latest known length. Reads must find that many bytes. The file had this length at some time within
-    /// `measured`.
+    /// The latest known length, true at some time within `measured`. Reads must find that many bytes.
     length: u64,
     measured: Range<Time>,
     /// The length in replies to the kernel, at most `length`. While the file is open, only a `KernelRefresh`
@@ -135,11 +131,9 @@ pub struct FileView {
     /// The number of open handles. `writers` counts the writable handles among them.
     handles: u32,
     writers: u32,
-    /// The number of writes in progress. `writes_end` is the highest end offset of a write since this was
-    /// last 0.
+    /// The number of writes in progress, and their highest end offset since that number was last 0.
     writes: u32,
     writes_end: u64,
-    /// When a write last made the file longer.
     extended_at: Time,
 }
 
@@ -190,7 +184,6 @@ impl FileView {
         self.length
     }
 
-    /// Whether the kernel may have pages of the file.
     pub fn has_pages(&self) -> bool {
         self.pages.has_any()
     }
@@ -202,8 +195,7 @@ impl FileView {
 
     // --- lengths -----------------------------------------------------------------------------------
 
-    /// Records the length measured for a call that started at `began`. On `false`, the caller must measure
-    /// again.
+    /// Records the length measured for a call that started at `began`. On `false`, measure again.
     pub fn learn(&mut self, now: Time, began: Time, found: &Measured) -> bool {
         self.rights.on_request();
         self.update_length(now, found.length, found.age) != LengthOrder::Unknown
@@ -276,8 +268,7 @@ impl FileView {
         }
     }
 
-    /// Records a truncation by a local program that started at `began`. The kernel never ignores the reply to
-    /// a truncation.
+    /// Records a local truncation that started at `began`. The kernel never ignores its reply.
     pub fn truncated(&mut self, now: Time, began: Time, length: u64) {
         if length == 0 && self.kernel_length_min > 0 {
             self.pages.invalidated(self.pages.mark());
@@ -290,8 +281,7 @@ impl FileView {
 
     // --- handles -----------------------------------------------------------------------------------
 
-    /// Counts a newly opened handle. Run a `KernelRefresh` next, and then call `add_writer` if the handle is
-    /// writable.
+    /// Counts a new handle. Next run a `KernelRefresh`, and then call `add_writer` if it is writable.
     pub fn add_handle(&mut self) {
         self.handles += 1;
     }
@@ -301,7 +291,6 @@ impl FileView {
         self.writers += 1;
     }
 
-    /// The kernel has released a handle.
     pub fn remove_handle(&mut self, is_writer: bool) {
         self.handles -= 1;
         self.writers -= u32::from(is_writer);
@@ -331,7 +320,6 @@ impl FileView {
         self.kernel_length_min = self.kernel_length_min.min(length);
     }
 
-    /// Records the start of a write that ends at offset `end`.
     pub fn begin_write(&mut self, end: u64, path: WritePath) {
         (self.writes, self.writes_end) = (self.writes + 1, self.writes_end.max(end));
         if path == WritePath::Buffered {

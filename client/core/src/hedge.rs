@@ -3,13 +3,11 @@
 
 /// Number of recent reads whose times are remembered.
 const SAMPLES: usize = 128;
-/// The percentile is computed again after this many reads.
 const RECOMPUTE_EVERY: usize = 16;
 /// Bounds of the delay in microseconds. Below, hedging would cost more than it gains. Above, a program would
 /// notice a server that hangs.
 const DELAY_US_MIN: u64 = 5_000;
 const DELAY_US_MAX: u64 = 100_000;
-/// Delay before anything was measured, in microseconds.
 const INITIAL_DELAY_US: u64 = 50_000;
 
 /// The times of recent reads, and the delay that follows from them.
@@ -27,7 +25,6 @@ impl Default for Hedge {
 }
 
 impl Hedge {
-    /// Records that a read took this many microseconds.
     pub fn record_latency(&mut self, us: u64) {
         if self.samples.len() < SAMPLES {
             self.samples.push(us);

@@ -2,7 +2,6 @@
 //! takes long. Then they would only wait in queues, and delay all other traffic on the path. (Delay as the
 //! sign of a full path: Brakmo and Peterson, "TCP Vegas", IEEE JSAC 1995.)
 
-/// The number of requests that one stream may have in flight.
 #[derive(Clone, Debug)]
 pub struct InFlightLimit {
     limit: usize,
@@ -43,12 +42,10 @@ impl InFlightLimit {
         }
     }
 
-    /// Whether the stream has enough requests in flight.
     pub fn is_full(&self, in_flight: usize) -> bool {
         in_flight >= self.limit
     }
 
-    /// Records that a request took this many milliseconds.
     pub fn record_latency(&mut self, ms: u64) {
         self.quickest_ms = self.quickest_ms.min(ms);
         if ms < self.fast_below_ms {

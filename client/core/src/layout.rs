@@ -14,7 +14,6 @@ pub struct Layout {
     serial: Serial,
 }
 
-/// A range of a file within one chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChunkRange {
     /// Index of the chunk in the file.
@@ -34,8 +33,7 @@ impl Layout {
         self.snapshot
     }
 
-    /// The last sequence number of the open last chunk when its primary reported the length; 0 if there is
-    /// none.
+    /// The open last chunk's sequence number when its primary reported the length; 0 without such a chunk.
     pub fn serial(&self) -> Serial {
         self.serial
     }
@@ -49,7 +47,6 @@ impl Layout {
         &self.chunks
     }
 
-    /// Adds a chunk at the end.
     pub fn push(&mut self, mut chunk: ChunkInfo) {
         chunk.start = self.len();
         self.chunks.push(chunk);
@@ -67,7 +64,6 @@ impl Layout {
         known.map(|chunk| chunk.config = config).is_some()
     }
 
-    /// Length of the file in bytes.
     pub fn len(&self) -> u64 {
         self.chunks.last().map_or(0, |c| c.start + c.length)
     }

@@ -22,9 +22,7 @@ use tables::Tables;
 pub use tables::{CachedInode, NameLookup};
 use told::KernelCacheEntries;
 
-/// Length of a lease.
 const LEASE: Span = Span::from_ms(CACHE_MS);
-/// How long the cached link count of a file may be stale.
 const LINK_COUNT_TTL: Span = Span::from_ms(1000);
 /// The lease is extended for this long after a program has used a name or an attribute.
 const IDLE_AFTER: Span = Span::from_ms(1000);
@@ -80,8 +78,7 @@ pub struct KernelTimes {
     pub attr: Span,
 }
 
-/// The state of the cache when a request was sent to the masters, which decides whether the reply may be
-/// cached.
+/// The cache's state when a request was sent to the masters. Decides whether the reply may be cached.
 #[derive(Clone, Copy, Debug)]
 pub struct PendingLookup {
     /// The lease to send with the request.
@@ -96,7 +93,6 @@ pub struct PendingLookup {
 pub struct OwnChange {
     /// Identifies the change in the request.
     pub number: u64,
-    /// The lease, and the time at which the request was sent.
     pub pending: PendingLookup,
 }
 
@@ -108,8 +104,7 @@ pub struct KernelInvalidation {
     lease: Option<CacheLease>,
     /// Cached names that are about to change. Invalidating a name unmounts whatever is mounted on it.
     pub names: Vec<NameIn>,
-    /// Names that the kernel must revalidate. Such a name may still be correct, so programs must not notice
-    /// the expiry.
+    /// Names for the kernel to revalidate, unnoticed by programs, since they may still be correct.
     pub expired: Vec<NameIn>,
     /// By this time all replies about `expired` have reached the kernel. A reply that arrived after the
     /// expiry would make its name valid again.
@@ -173,7 +168,6 @@ impl Names {
         Names { mount, directories_max: DIRECTORIES_MAX, ..Names::default() }
     }
 
-    /// Whether a program has used the cache lately.
     pub fn is_used(&self, now: Time) -> bool {
         !self.is_paused && now.since(self.last_used) < IDLE_AFTER
     }
@@ -183,7 +177,6 @@ impl Names {
         self.is_paused = is_paused;
     }
 
-    /// Until when the lease lasts, if it is not extended.
     pub fn valid_until(&self) -> Time {
         self.until
     }
@@ -199,16 +192,13 @@ impl Names {
 
     // --- answers ---------------------------------------------------------------------------------
 
-    /// Whether the cache may be used.
     pub fn is_valid(&self, now: Time) -> bool {
         self.lease.is_some() && !self.is_lease_abandoned && now < self.until
     }
 
-    /// Looks a name up in the cache.
     pub fn look_up(&mut self, now: Time, directory: FileId, name: &[u8]) -> NameLookup {
         self.last_used = now;
-        // A listing does not prove these names absent: the snapshot directory is hidden, and an overlong name
-        // is an error.
+        // A listing cannot prove these absent: `.snapshot` is hidden, and an overlong name is an error.
         let is_unlisted = name == SNAPSHOT_DIR || name.len() > NAME_BYTES_MAX;
         if !self.is_valid(now) || is_unlisted || self.is_changing(directory, name) {
             return NameLookup::Unknown;
@@ -235,8 +225,7 @@ impl Names {
         self.tables.sealed(file, handle, length);
     }
 
-    /// Up to `limit` entries of a directory after this name, and whether more follow. `None` if the cache lacks one of
-    /// them.
+    /// Up to `limit` directory entries after the name `after`, or `None` unless all of them are cached.
     pub fn list(
         &mut self,
         now: Time,
@@ -254,13 +243,12 @@ impl Names {
         Some((entries.collect::<Option<_>>()?, more))
     }
 
-    /// The inodes in a directory, in the order of their names, as far as they are known. They can be out of date.
+    /// The cached inodes of a directory, in name order. The list can be incomplete or stale.
     pub fn inodes_in(&self, directory: FileId) -> Vec<FileId> {
         self.tables.inodes_in(directory)
     }
 
-    /// Counts a cache miss. Returns whether to list the whole directory instead of looking up further names
-    /// one by one.
+    /// Counts a cache miss. Returns whether to list the whole directory, to save further lookups.
     pub fn should_list_after_miss(&mut self, now: Time, directory: FileId) -> bool {
         if !self.is_valid(now) {
             return false;
@@ -316,8 +304,7 @@ impl Names {
         Span(until.min(self.until).since(now).0.saturating_sub(Span::from_ms(CACHE_ANSWER_MS).0))
     }
 
-    /// Records that the kernel caches a name in a delegated directory up to `until`, or, without `name`, the
-    /// attributes of `inode`.
+    /// Records that the kernel caches a `name` in a delegated directory, or else `inode`'s attributes.
     pub fn on_delegated_kernel_reply(
         &mut self,
         now: Time,
@@ -346,7 +333,6 @@ impl Names {
         PendingLookup { lease, at: now, unregistrations: self.unregistrations }
     }
 
-    /// Whether an answer may be cached at all.
     fn may_cache_reply(&self, now: Time, pending: &PendingLookup, directory: FileId) -> bool {
         let unregistrations = self.unregistered.get(&directory).copied().unwrap_or(self.unregistered_default);
         self.is_valid(now)
@@ -373,8 +359,7 @@ impl Names {
         if let Some((known, home)) = known.zip(may.attr).filter(|_| !may.is_hot)
             && self.may_cache_reply(now, pending, home)
         {
-            // The link count can go stale: no invalidation is sent when a name in a removed directory is
-            // finally deleted.
+            // Link counts expire: the final deletion of a name in a removed directory invalidates nothing.
             let is_linked = known.attr.kind != FileKind::Directory && known.attr.links > 1;
             let until = if is_linked { pending.at + LINK_COUNT_TTL } else { Time::NEVER };
             if known.attr.kind == FileKind::Directory && known.attr.count == 0 {
@@ -412,8 +397,7 @@ impl Names {
         self.unregistered.insert(directory, self.unregistrations);
     }
 
-    /// Evicts the least recently used directories if there are too many. The next poll reports them to the
-    /// masters.
+    /// Evicts the least recently used directories above the limit. The next poll reports the evictions.
     fn evict_excess(&mut self, now: Time) {
         let (count, limit) = (self.tables.directories.len(), self.directories_max);
         if count <= limit {
@@ -436,8 +420,7 @@ impl Names {
         self.own.values().any(|own| own.names.iter().any(|(at, its)| *at == directory && its == name))
     }
 
-    /// Registers a local change of names or attributes. Until `end_change`, lookups of these bypass the
-    /// cache.
+    /// Registers a local change. Until `end_change`, lookups of the affected entries bypass the cache.
     pub fn begin_change(&mut self, now: Time, names: Vec<NameIn>, inodes: Vec<FileId>) -> OwnChange {
         self.last_change += 1;
         self.own.insert(self.last_change, AffectedEntries { names, inodes });
@@ -466,8 +449,7 @@ impl Names {
                 self.tables.invalidate(*at, None, read_ns);
             }
         }
-        // The masters report only inodes that still have a name, and this mount may not know that an inode
-        // was unlinked.
+        // The masters' reply omits unlinked inodes, and this mount may not know of the unlink.
         own.inodes.iter().for_each(|inode| self.tables.invalidate(*inode, None, read_ns));
         let mut inodes = vec![];
         for (at, name) in changed.into_iter().flatten() {
@@ -486,8 +468,7 @@ impl Names {
             let reply = LookupReply { inode: known, read_ns, may };
             self.on_lookup_reply(now, &change.pending, directory, name.as_deref(), reply);
         }
-        // Attributes that are cached under the new name can stay: the masters will invalidate them when they
-        // change.
+        // Attributes cached under the new name can stay: the masters invalidate them on a change.
         inodes.retain(|inode| own.names.is_empty() || self.tables.node(now, self.attempt, *inode).is_none());
         self.kernel_entries.invalidation(now, 0, vec![], inodes)
     }
@@ -505,15 +486,13 @@ impl Names {
         self.tables.look_up(now, self.attempt, to.0, &to.1) == NameLookup::Unknown
     }
 
-    /// Records that a local program has removed a name. The kernel evicts the entry itself when it gets the
-    /// reply.
+    /// Records a local removal of a name. The kernel evicts the entry itself when it gets the reply.
     pub fn on_removed(&mut self, name: &NameIn) {
         self.kernel_entries.forget_name(name);
     }
 
     // --- the lease -------------------------------------------------------------------------------
 
-    /// The next message to the masters, if there is any at present.
     pub fn next_request(&mut self, now: Time) -> Option<CacheRequest> {
         let is_used = self.is_used(now);
         if let Some(lease) = self.lease
@@ -536,7 +515,6 @@ impl Names {
         Some(CacheRequest::Begin(self.begin_request()))
     }
 
-    /// Chooses the directories that the next lease takes over.
     fn choose_carried_over(&mut self) {
         let all = self.tables.directories.iter();
         let mut all: Vec<(Time, FileId)> = all.map(|(at, known)| (known.last_used, *at)).collect();
@@ -565,8 +543,7 @@ impl Names {
         }
     }
 
-    /// Handles the masters' reply to a lease request sent at `sent`. Returns the invalidations for the
-    /// kernel.
+    /// Handles the reply to a lease request sent at `sent`. Returns the invalidations for the kernel.
     pub fn on_reply(
         &mut self,
         now: Time,
@@ -693,7 +670,6 @@ impl Names {
 }
 
 impl AffectedEntries {
-    /// Whether the change affects the attributes of an inode.
     fn affects(&self, inode: FileId) -> bool {
         self.inodes.contains(&inode) || self.names.iter().any(|(at, _)| *at == inode)
     }

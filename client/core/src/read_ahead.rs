@@ -7,15 +7,12 @@
 use common::FileId;
 use std::collections::VecDeque;
 
-/// Maximum number of files of a directory that are read ahead, and not opened yet. More are read when half are left.
+/// Maximum number of prefetched, unopened files per directory. The window is refilled when half empty.
 const WINDOW: usize = 32;
-/// Number of directories that are remembered.
 const DIRECTORIES_MAX: usize = 64;
 /// The credit that prefetching one file costs. Opening a file that was not prefetched earns 1.
 const PREFETCH_COST: u32 = 8;
-/// The credit with which a mount begins.
 const INITIAL_CREDIT: u32 = 64 * PREFETCH_COST;
-/// The maximum credit of a mount.
 const CREDIT_MAX: u32 = 256 * PREFETCH_COST;
 /// With less credit than this, no new prediction is made, which would require sorting a directory.
 const CREDIT_MIN: u32 = 4 * PREFETCH_COST;
@@ -37,8 +34,7 @@ pub struct ReadAhead {
     /// Ordered from least to most recently used.
     directories: VecDeque<Directory>,
     credit: u32,
-    /// Whether the last opened file had been prefetched. If so, prefetching starts at the first open in the
-    /// next directory.
+    /// Whether the last opened file was prefetched. If so, a new directory is prefetched at its first open.
     was_useful: bool,
 }
 

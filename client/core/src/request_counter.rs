@@ -3,7 +3,6 @@
 use common::{ClientId, RequestId};
 use std::collections::BTreeSet;
 
-/// The request numbers of one client.
 #[derive(Clone, Debug)]
 pub struct RequestCounter {
     client: ClientId,
@@ -29,7 +28,6 @@ impl RequestCounter {
         self.client
     }
 
-    /// Numbers the next request.
     pub fn begin(&mut self) -> RequestId {
         let seq = self.next;
         self.next += 1;
@@ -37,7 +35,6 @@ impl RequestCounter {
         RequestId { client: self.client, seq }
     }
 
-    /// The ticket for the next attempt of a request.
     pub fn ticket(&self, request: RequestId) -> Ticket {
         let lowest = self.unanswered.first().copied().unwrap_or(request.seq);
         Ticket { request, lowest: lowest.min(request.seq) }
@@ -59,8 +56,7 @@ impl RequestCounter {
         }
     }
 
-    /// Whether another request would make the range from the lowest unanswered request to the highest one
-    /// longer than `window`.
+    /// Whether the next request would lie outside a `window` that starts at the lowest unanswered request.
     pub fn is_full(&self, window: u64) -> bool {
         self.unanswered.first().is_some_and(|lowest| self.next - lowest >= window)
     }

@@ -3,7 +3,6 @@
 use common::limits::{CHANGE_RETRY_MS, CLIENT_RETRY_MS};
 use common::{Code, Mutant, Span, Time};
 
-/// What the client does next with the same request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RetryAction {
     /// Ask the masters for the chunk's configuration, then try again.
@@ -12,7 +11,6 @@ pub enum RetryAction {
     Wait,
     /// Send the data again, to the primary alone.
     PushAgain,
-    /// Try another replica.
     Elsewhere,
     /// Return the refusal to the caller: the request was not carried out, and a retry would not help.
     GiveUp,
@@ -23,19 +21,16 @@ pub enum RetryAction {
 /// running while the client's machine is suspended.
 #[derive(Clone, Copy, Debug)]
 pub struct Attempts {
-    /// How long servers detect a duplicate of the request.
     dedup_window: Span,
     /// When the first attempt was sent.
     since: Option<Time>,
 }
 
 impl Attempts {
-    /// The retry limit for a write to a chunk.
     pub fn of_write() -> Attempts {
         Attempts::within(Span::from_ms(CLIENT_RETRY_MS))
     }
 
-    /// The retry limit for a change of metadata.
     pub fn of_change() -> Attempts {
         Attempts::within(Span::from_ms(CHANGE_RETRY_MS))
     }
@@ -56,7 +51,6 @@ impl Attempts {
         !self.have_expired(now)
     }
 
-    /// Whether the request was sent.
     pub fn have_begun(&self) -> bool {
         self.since.is_some()
     }
@@ -68,7 +62,6 @@ impl Attempts {
     }
 }
 
-/// The reaction to each code that stores and masters return.
 pub fn retry_action(code: Code) -> RetryAction {
     match code {
         Code::StaleEpoch | Code::UnknownEpoch | Code::NotPrimary | Code::NotInSession => RetryAction::Refresh,

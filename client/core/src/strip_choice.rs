@@ -9,8 +9,7 @@ use common::limits::PIECE_BYTES_MAX;
 use common::wire::ChunkConfig;
 use std::time::Duration;
 
-/// Minimum delay of a hedged read. The first store may be decoding, and a second store would repeat that
-/// work.
+/// Minimum delay of a hedged read: the first store may be decoding, and a second would repeat that work.
 pub const HEDGE_MIN: Duration = Duration::from_millis(50);
 
 /// The stores of a coded chunk in the order in which they are asked; `None` if the chunk has replicas.

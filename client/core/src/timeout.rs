@@ -2,7 +2,6 @@
 //! it gave up on requests that are only slow, it would repeat them and make a busy link busier. (Jacobson,
 //! "Congestion avoidance and control", SIGCOMM 1988; RFC 6298.)
 
-/// Maximum number of times that the timeout is doubled.
 const DOUBLINGS_MAX: u32 = 3;
 
 /// The timeout for one kind of request, in milliseconds.
@@ -17,18 +16,15 @@ pub struct Timeout {
 }
 
 impl Timeout {
-    /// `min_ms` is the shortest timeout.
     pub fn new(min_ms: u64) -> Timeout {
         Timeout { min_ms, smoothed: 0, deviation: 0, doublings: 0 }
     }
 
-    /// How long to wait for the next answer.
     pub fn ms(&self) -> u64 {
         let usual = self.smoothed + 4 * self.deviation;
         (usual.max(self.min_ms) << self.doublings).min(self.min_ms << DOUBLINGS_MAX)
     }
 
-    /// Records the time of an answer.
     pub fn record_latency(&mut self, ms: u64) {
         self.doublings = 0;
         self.deviation = (3 * self.deviation + self.smoothed.abs_diff(ms)) / 4;

@@ -29,8 +29,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use tables::{Node, Tables};
 
-/// A directory that another client needs must be returned within this time. The masters count from a little
-/// earlier.
+/// A recalled directory must be returned within this time. The masters' timer starts a little earlier.
 const RETURNED_WITHIN: Span = Span::from_ms(DELEGATION_RETURN_MS * (100 - DRIFT_PERCENT) / 100);
 
 /// The result of an operation in directories that are delegated to this mount.
@@ -44,7 +43,6 @@ pub enum Local<T> {
     NotHere,
 }
 
-/// The result of looking up a name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Found {
     Attr(Attr),
@@ -58,7 +56,6 @@ pub enum Found {
 /// The consequence of a failure to flush the data of a closed file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AfterFailure {
-    /// The mount retries the flush.
     SendAgain,
     /// The file is lost, although its program has seen no error, and all later changes with it.
     Lost,
@@ -66,10 +63,8 @@ pub enum AfterFailure {
     Nothing,
 }
 
-/// Attributes to change.
 #[derive(Clone, Copy, Debug)]
 pub struct AttrChange {
-    /// Permission bits.
     pub mode: Option<u32>,
     pub uid: Option<u32>,
     pub gid: Option<u32>,
@@ -107,7 +102,6 @@ pub struct WriteBehind {
     numbers: VecDeque<Range<u64>>,
     /// No other client can change the delegated directories before this time.
     valid_until: Time,
-    /// How often all delegations were lost.
     losses: u64,
 }
 
@@ -138,8 +132,7 @@ impl WriteBehind {
         self.is_valid(now) && !is_pending && self.tables.begin_request(directory)
     }
 
-    /// The subdirectories of these delegated directories that are small enough to request their delegation in
-    /// advance.
+    /// The subdirectories of `directories` that are small enough to request their delegation in advance.
     pub fn directories_below(&self, directories: &[FileId]) -> Vec<FileId> {
         self.tables.directories_below(directories)
     }
@@ -199,8 +192,7 @@ impl WriteBehind {
         self.tables.returning().next().is_some()
     }
 
-    /// Bounds memory if the tables are very large: marks idle directories for return, and then the largest
-    /// directory in use.
+    /// Bounds memory use: marks idle directories for return, and if need be the largest directory in use.
     pub fn trim(&mut self, now: Time) {
         self.tables.trim(now);
     }
@@ -300,7 +292,7 @@ impl WriteBehind {
         self.tables.node(inode).filter(|node| node.is_as_listed).map(|node| node.attr.clone())
     }
 
-    /// Whether the directory to which the attributes of an inode belong has been delegated since this time at least.
+    /// Whether the inode's directory (see `home`) has been delegated to this mount at least since `since`.
     pub fn holds_since(&mut self, inode: FileId, since: Time, now: Time) -> bool {
         let home = self.home(inode, now).and_then(|home| self.tables.directory(home));
         home.is_some_and(|known| known.since <= since)
@@ -323,8 +315,7 @@ impl WriteBehind {
         self.queue.is_pending(inode)
     }
 
-    /// Whether the creation of an inode has not reached the masters yet. A file with a reserved chunk is
-    /// writable all the same.
+    /// Whether an inode's creation is still unsent. A file with a reserved chunk is writable all the same.
     pub fn is_uncreated(&self, inode: FileId) -> bool {
         self.queue.is_uncreated(inode)
     }
@@ -354,8 +345,7 @@ impl WriteBehind {
         self.tables.forget_attr(inode);
     }
 
-    /// Records a hard link that was created at the masters, which handle all further changes of the inode's
-    /// names.
+    /// Records a hard link made at the masters, which handle all further changes of the inode's names.
     pub fn linked(&mut self, inode: FileId) {
         self.tables.linked(inode);
     }
@@ -389,8 +379,7 @@ impl WriteBehind {
         self.queue.awaits_bytes(file)
     }
 
-    /// Handles a failed flush of a closed file. With `is_refused`, no store will accept the data; otherwise,
-    /// the outcome is unknown.
+    /// Handles a failed flush of a closed file: a final refusal if `is_refused`, else an unknown outcome.
     pub fn failed(&mut self, file: FileId, is_refused: bool) -> AfterFailure {
         match self.queue.awaits_bytes(file) {
             // Nobody else knows the file, so nobody can have written to it since.
@@ -433,7 +422,6 @@ impl WriteBehind {
         self.queue.lacks_chunk(file)
     }
 
-    /// Records that a writable handle of a file was released.
     pub fn writer_released(&mut self, file: FileId) {
         self.queue.count_writer(file, -1);
     }
@@ -448,8 +436,7 @@ impl WriteBehind {
         let time_ns = self.monotonic_time_ns(now_ns, &[file]);
         let Some(node) = self.tables.node_mut(file) else { return };
         node.attr.length = node.attr.length.max(end);
-        // If the file reported no chunk, programs would take it for sparse, and search for holes before
-        // copying it.
+        // Report at least one chunk, or copy programs would take the file for sparse and search for holes.
         node.attr.count = node.attr.count.max(1);
         (node.attr.mtime_ns, node.attr.ctime_ns) = (time_ns, time_ns);
         self.queue.written(file, end, time_ns);

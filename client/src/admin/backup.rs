@@ -6,8 +6,7 @@ use crate::{Client, Result};
 use common::Feature;
 use common::wire::client_master::MasterRequest;
 
-/// A copy of the masters' state that is being read. It has the format of the file for `cairn master
-/// --recover`.
+/// A stream of the masters' state, in the format of the file for `cairn master --recover`.
 pub struct Backup<'a> {
     client: &'a Client,
     /// Id of the copy at the leading master.
@@ -16,8 +15,7 @@ pub struct Backup<'a> {
 }
 
 impl Client {
-    /// Begins a copy of the masters' state at the moment of the first request for data. The masters continue
-    /// to work meanwhile.
+    /// Begins an online backup of the masters' state, as of the first request for data.
     pub async fn backup(&self) -> Result<Backup<'_>> {
         let status = self.status().await?;
         if !status.knows(Feature::Backups) {

@@ -53,8 +53,7 @@ impl Client {
             }
             _ => NO_S3_KEYS,
         };
-        // The request is idempotent: for a key that they already know, the masters return the same
-        // certificate.
+        // The request is idempotent: for a known key, the masters return the same certificate.
         let request = AccessRequest::Admit { applicant: Applicant { key, role, name: name.into() } };
         let reply = if_supported(self.ask(MasterRequest::Access(request)).await)?
             .ok_or_else(|| needs_upgrade(why))?;
@@ -223,8 +222,7 @@ impl Client {
     }
 }
 
-/// The addresses of all masters, the leader's first: a join token contains only the first address, so that
-/// master must be up.
+/// The addresses of all masters. The leader is first, since a join token has only one, which must be up.
 fn addresses(mut status: Status) -> Vec<String> {
     status.masters.sort_by_key(|(id, ..)| Some(*id) != status.leader);
     status.masters.into_iter().map(|(_, addr, _)| addr).collect()

@@ -17,8 +17,7 @@ impl Client {
         unpack!(self.ask(MasterRequest::Usage { path: path.into() }).await?, Usage, "usage")
     }
 
-    /// Total and free space for a directory; `None` if the masters are of an earlier version that does not
-    /// report it.
+    /// Total and free space for a directory; `None` if the masters are too old to report it.
     pub async fn space(&self, path: &[u8]) -> Result<Option<Space>> {
         if !self.status().await?.knows(Feature::Health) {
             return Ok(None);

@@ -18,8 +18,7 @@ impl Client {
         }
     }
 
-    /// How many chunks have how many live replicas. Masters of earlier versions do not answer this
-    /// (`Feature::Health`).
+    /// Counts chunks by their number of live replicas. Needs masters with `Feature::Health`.
     pub async fn health(&self) -> Result<Health> {
         unpack!(self.ask(MasterRequest::Health).await?, Health, "health")
     }

@@ -17,8 +17,7 @@ impl Client {
         self.inner.io.stores().await
     }
 
-    /// Location and version of stores, as far as these have reported them. Empty until all masters support
-    /// the request.
+    /// The locations and versions that stores have reported. Empty until all masters support the request.
     pub async fn store_details(&self) -> Result<Vec<(StoreId, StoreDetails)>> {
         if !self.status().await?.has(Feature::StoreDetails) {
             return Ok(vec![]);
@@ -58,8 +57,7 @@ impl Client {
         self.mutate(Mutation::DeclareLost { store }).await.map(drop)
     }
 
-    /// Announces that a server will be down for some time, so that its chunks are not copied elsewhere. Zero
-    /// ends this.
+    /// Announces a server's downtime, so that its chunks are not copied elsewhere. A zero `time` ends it.
     pub async fn maintain(&self, server: ServerId, time: Duration) -> Result<()> {
         self.mutate(Mutation::Maintain { server, ms: time.as_millis() as u64 }).await.map(drop)
     }
@@ -87,8 +85,7 @@ impl Client {
         unpack!(reply.ok_or_else(|| needs_upgrade(why))?, Figures, "figures")
     }
 
-    /// The scrub of each store that is up and has reported lately. Empty if the leading master is of an
-    /// earlier build.
+    /// The scrub progress of each live store with a recent report. Empty if the leader is too old for this.
     pub async fn scrubs(&self) -> Result<Vec<StoreScrub>> {
         let reply = if_supported(self.ask(MasterRequest::Scrubs).await)?;
         reply.map_or(Ok(vec![]), |reply| unpack!(reply, Scrubs, "scrubs"))

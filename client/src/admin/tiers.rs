@@ -10,7 +10,7 @@ use common::wire::space::{ADOPTED_CHUNKS_MAX, ADOPTING_FILES_MAX, ColdPolicy, Ti
 use common::{Code, Feature, FileId};
 
 impl Client {
-    /// Sets the label to which the files below a directory move when they are cold. With `None`, the directory follows its parent.
+    /// Sets the label to which cold files below a directory move. `None` inherits the parent's policy.
     pub async fn set_cold_policy(&self, path: &[u8], policy: Option<ColdPolicy>) -> Result<()> {
         self.wait_for_tiers().await?;
         self.mutate(Mutation::SetColdPolicy { path: path.into(), policy }).await.map(drop)

@@ -10,7 +10,6 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-/// Time limit for connecting to a store.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The purpose of a connection. Small messages do not wait behind data.
@@ -28,8 +27,7 @@ const SILENT_AFTER: Duration = Duration::from_millis(500);
 /// Bounds of the exponential backoff between attempts to reconnect to an unresponsive store.
 const RECONNECT_PAUSE_MIN: Duration = Duration::from_secs(1);
 const RECONNECT_PAUSE_MAX: Duration = Duration::from_secs(30);
-/// Pause between reconnects if the unresponsive store is needed: the masters still name it as primary, or no
-/// other replica replies.
+/// Pause between reconnects to a store that is still a chunk's primary, or if no other replica replies.
 const URGENT_RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 
 /// If a store cannot be reached, the masters are asked for its address this often.
@@ -40,7 +38,6 @@ const CHAINS_KEPT: usize = 256;
 
 type Slot = Arc<tokio::sync::Mutex<Option<Conn>>>;
 
-/// What the client needs to know of a store.
 #[derive(Clone)]
 struct KnownStore {
     addr: String,
@@ -69,7 +66,6 @@ pub(crate) struct Conns {
     /// When the masters were last asked for the address of a store whose connection had broken.
     looked_up: Mutex<HashMap<StoreId, Instant>>,
     chains: Mutex<HashMap<Vec<StoreId>, Progress>>,
-    /// How the client introduces itself to stores.
     introduction: Introduction,
     certificate: Arc<Certificate>,
     distances: Distances,
@@ -102,7 +98,7 @@ impl Conns {
         }
     }
 
-    /// Whether further requests can use a connection. A connection without TLS is replaced once the client has a certificate.
+    /// Whether a connection can be reused. A plaintext one is replaced once the client has a certificate.
     fn is_usable(&self, conn: &Conn, addr: &str) -> bool {
         !conn.is_closed()
             && conn.addr() == addr
@@ -173,13 +169,11 @@ impl Conns {
         self.peek(store, class, is_late) == Some(true)
     }
 
-    /// Whether data has arrived from a store within this time.
     pub fn has_received(&self, store: StoreId, class: TrafficClass, within: Duration) -> bool {
         self.peek(store, class, |conn| conn.receive_progress().quiet() < within) == Some(true)
     }
 
-    /// Whether to ask the masters for the address of a store: the connection to it has broken, and they were not asked a
-    /// moment ago.
+    /// Whether to refresh a store's address: its connection broke, and there was no recent refresh.
     pub fn may_have_moved(&self, store: StoreId, class: TrafficClass) -> bool {
         if self.peek(store, class, Conn::is_closed) != Some(true) {
             return false;
@@ -234,8 +228,7 @@ impl Conns {
             Err(NetError::Refused { refusal, .. }) if refusal.code == Code::NoSuchStore => {
                 self.certificate.renew_soon();
             }
-            // Mark the store unresponsive only if both connections are quiet: one of them may be saturating
-            // the link.
+            // The store is unresponsive only if both connections are quiet: one may be saturating the link.
             Err(NetError::Timeout { .. })
                 if ![TrafficClass::Control, TrafficClass::Bulk]
                     .iter()
@@ -258,7 +251,6 @@ impl Conns {
         Ok(new)
     }
 
-    /// Since when a store has not answered at this address.
     fn silent_since(&self, store: StoreId, addr: &str) -> Option<Instant> {
         let mut silent = self.silent.lock().expect("never poisoned");
         if silent.get(&store)?.addr != addr {
@@ -267,8 +259,7 @@ impl Conns {
         silent.get(&store).map(|silence| silence.since)
     }
 
-    /// Reconnects to an unresponsive store without the usual backoff, because no other store can serve the
-    /// request.
+    /// Reconnects to an unresponsive store without the usual backoff, because no other store can serve.
     pub fn reconnect_soon(&self, cluster: ClusterId, store: StoreId) {
         self.reconnect_in_background(cluster, store, Some(URGENT_RECONNECT_PAUSE));
     }

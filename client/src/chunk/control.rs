@@ -1,4 +1,4 @@
-//! Requests about a chunk that carry no data: asks for its length, seals it, announces a truncation, and forks it.
+//! Control requests for a chunk, which carry no data: stat, seal, notice of a truncation, and fork.
 
 use super::{Attempt, ChunkIo, FailedAttempt};
 use crate::chunk::connections::TrafficClass;
@@ -15,15 +15,13 @@ use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use std::time::{Duration, Instant};
 
-/// Time limit for asking a replica for the state of a chunk.
 pub(super) const STAT_TIMEOUT: Duration = Duration::from_millis(1000);
 /// Number of primaries that are notified of a truncation concurrently.
 const CONCURRENT_NOTIFICATIONS: usize = 32;
 /// After this time, a primary that cannot be reached knows of the truncation: it has renewed its lease and
 /// learned of it from the masters, or has lost its lease.
 pub(crate) const TRUNCATION_KNOWN_AFTER: Duration = Duration::from_millis(CUT_KNOWN_MS);
-/// Time limit for a fork. The primary first waits until all writes to the chunk are committed, and then for
-/// the other replicas.
+/// Covers two waits of the primary: for all writes to the chunk to commit, and then for the other replicas.
 const FORK_TIMEOUT: Duration = Duration::from_millis(2 * APPLY_TIMEOUT_MS + 500);
 
 /// The state of a chunk at one of its replicas.
@@ -41,7 +39,6 @@ pub struct ReplicaView {
     pub applied: Serial,
 }
 
-/// Why a fork was not made.
 pub(crate) enum ForkFailure {
     /// The chunk has another configuration now.
     Reconfigured,
@@ -139,8 +136,7 @@ impl ChunkIo {
         }
     }
 
-    /// Informs the primaries of truncated chunks. When it returns, they have asked the masters for the new
-    /// length.
+    /// Notifies the primaries of truncated chunks, and waits until they have fetched the new length.
     pub async fn report_truncation(
         &self,
         chunks: &[ChunkInfo],

@@ -35,8 +35,7 @@ const LOCATED_RANGES_MAX: usize = 4096;
 const SEGMENTS_MAX: usize = 1024;
 /// Maximum size of `LocalStores::locate_states`, which is cleared on overflow.
 const LOCATE_STATES_MAX: usize = 8192;
-/// Pauses before the next attempt to connect locally: to a store that is not on this host, and to a store
-/// whose connection broke.
+/// Pauses before another local connection attempt: to a store on another host, and after a disconnect.
 const REMOTE_STORE_PAUSE: Duration = Duration::from_secs(5);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
 /// Bounds of the backoff after a store could not locate a range. Small writes stay in the store's log for a
@@ -46,7 +45,6 @@ const LOCATE_BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// A read of at least this many bytes requests its disk location from a local store at once. Smaller reads do
 /// so only when the range is read a second time.
 pub const LARGE_BYTES: usize = 64 * 1024;
-/// Time limit for an answer over the socket.
 const REPLY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Number of lock stripes for `Locate` requests, and so roughly their maximum concurrency.
@@ -54,7 +52,6 @@ const LOCATE_LOCKS: usize = 64;
 
 const BLOCK: u32 = BLOCK_BYTES as u32;
 
-/// Everything that the client knows of stores on this host.
 pub(crate) struct LocalStores {
     stores: Mutex<HashMap<StoreId, Locality>>,
     located: RwLock<LocatedRanges>,
@@ -81,7 +78,6 @@ enum Locality {
     Local(Arc<LocalStore>),
 }
 
-/// A store on this host.
 pub(crate) struct LocalStore {
     pub id: StoreId,
     cluster: ClusterId,
@@ -113,19 +109,16 @@ pub(crate) struct LocatedRange {
 }
 
 enum LocateState {
-    /// The range was read once.
     ReadOnce,
     /// The store could not locate the range. Holds the time of the next attempt, and the current backoff.
     BackingOff(Instant, Duration),
 }
 
-/// The result of a direct read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LocalRead {
     /// This many bytes were read.
     Read(usize),
-    /// The read would block, because data is not in the page cache or a file is not open, and the caller must
-    /// not block.
+    /// The read would block, because the data is not in the page cache or its file is not open.
     Waits,
     /// The data must be read over the network.
     Not,
@@ -140,7 +133,6 @@ pub enum Uncached {
     Leave,
 }
 
-/// Why data on this host was not read.
 enum DirectReadError {
     /// The data is not in the page cache, or its file is not open.
     WouldBlock,
@@ -152,8 +144,7 @@ enum DirectReadError {
 fn read_file(file: &File, out: &mut [u8], at: u64, uncached: Uncached) -> Result<(), DirectReadError> {
     match uncached {
         Uncached::Wait => file.read_exact_at(out, at).map_err(|_| DirectReadError::Unreadable),
-        // A partial read, or one that the system cannot do without waiting, is left to a thread that may
-        // wait.
+        // A short read, or a read that would block, is left to a thread that may block.
         Uncached::Leave => {
             let len = out.len();
             match preadv2(file, &mut [IoSliceMut::new(out)], at, ReadWriteFlags::NOWAIT) {
@@ -267,7 +258,6 @@ impl LocatedRange {
         end.is_some_and(|end| u64::from(end) <= u64::from(self.from) + u64::from(self.len))
     }
 
-    /// Reads a part of this range.
     fn read(&self, from: u32, out: &mut [u8], uncached: Uncached) -> Result<(), DirectReadError> {
         let (mut at, end) = (from, from + out.len() as u32);
         let first = self.places.partition_point(|p| p.offset + p.len <= from);
@@ -351,7 +341,7 @@ impl LocalStores {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Whether the disk location of a range is known. The read may cross a boundary between two located ranges.
+    /// Whether the disk location of a range is cached, possibly as several adjacent ranges.
     pub fn is_located(&self, handle: ChunkHandle, offset: u64, len: usize) -> bool {
         let Ok(from) = u32::try_from(offset) else { return false };
         let here = (LOCATED_BYTES_MAX - from % LOCATED_BYTES_MAX).min(len as u32) as usize;
@@ -360,8 +350,7 @@ impl LocalStores {
             && (later == 0 || self.is_located(handle, offset + here as u64, later))
     }
 
-    /// The lock that lets only one task request the disk location of this range, while other tasks wait for
-    /// the result.
+    /// The lock under which one task requests the disk location of this range, while other tasks wait.
     pub fn locate_lock(&self, handle: ChunkHandle, from: u32) -> &tokio::sync::Mutex<()> {
         &self.locate_locks[(handle.0 as usize + (from / LOCATED_BYTES_MAX) as usize) % LOCATE_LOCKS]
     }
@@ -372,8 +361,7 @@ impl LocalStores {
         window.covers(from, len).then(|| window.clone())
     }
 
-    /// The offset for a `Locate` request that covers this read, or `None` if no such request should be sent
-    /// now.
+    /// The offset for a `Locate` request that covers this read, or `None` if none should be sent now.
     pub fn offset_to_locate(&self, handle: ChunkHandle, offset: u64, len: usize) -> Option<u32> {
         let from = u32::try_from(offset).ok()?;
         let begin = from - from % LOCATED_BYTES_MAX;
@@ -395,7 +383,6 @@ impl LocalStores {
         Some(if known { from - from % LARGE_BYTES as u32 } else { begin })
     }
 
-    /// Records that the store cannot locate a range at the moment.
     pub fn back_off(&self, handle: ChunkHandle, from: u32) {
         let range = (handle, from - from % LOCATED_BYTES_MAX);
         let mut locate_states = self.locate_states.lock().expect("never poisoned");
@@ -406,7 +393,6 @@ impl LocalStores {
         locate_states.insert(range, LocateState::BackingOff(Instant::now() + pause, pause));
     }
 
-    /// Caches a disk location that a store has reported.
     pub fn add(&self, window: LocatedRange) {
         let key = (window.handle, window.from);
         let store = window.store.clone();
@@ -484,7 +470,6 @@ impl LocalStores {
         order.iter().find(listens).copied()
     }
 
-    /// Records that a store is not on this host.
     pub fn mark_remote(&self, store: StoreId) {
         let away = Locality::RemoteUntil(Instant::now() + REMOTE_STORE_PAUSE);
         self.stores.lock().expect("never poisoned").insert(store, away);
@@ -521,15 +506,13 @@ impl LocalStores {
         }
     }
 
-    /// Closes a store's files when its process ends, even if nothing reads them any more. Its disk may be
-    /// unmounted then.
+    /// Closes a store's files when its process ends, even if they are idle, so its disk can be unmounted.
     fn watch(self: &Arc<LocalStores>, store: &Arc<LocalStore>, dropped: oneshot::Receiver<()>) {
         let liveness_socket = store.liveness_socket.try_clone().and_then(tokio::net::UnixStream::from_std);
         let (local, store) = (Arc::downgrade(self), Arc::downgrade(store));
         tokio::spawn(async move {
             let ends = async {
-                // No data ever arrives. Without a descriptor to watch, the next read notices the end of the
-                // process.
+                // The socket is readable only at EOF. If it cannot be watched, the next read sees the exit.
                 match liveness_socket {
                     Ok(liveness_socket) => drop(liveness_socket.readable().await),
                     Err(error) => {

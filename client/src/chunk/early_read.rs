@@ -13,16 +13,13 @@ use futures::future::BoxFuture;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
-/// Prefetched data older than this is discarded: another program may have written since, and have signalled
-/// that to the reader.
+/// Older prefetched data is discarded: another program may have written since, and notified the reader.
 const DATA_AGE_MAX: Duration = Duration::from_millis(10);
-/// Timeout for the prefetched data. Afterwards the caller falls back to a normal read, which can use other
-/// replicas.
+/// Timeout for the prefetched data. The caller then falls back to a normal read from any replica.
 const DATA_TIMEOUT: Duration = Duration::from_millis(10);
 /// Timeout for the `Stat` on the bulk connection. Afterwards the caller repeats it on the control connection.
 const STAT_TIMEOUT: Duration = Duration::from_millis(25);
-/// With more outstanding requests than this on the bulk connection, an early read would be too slow, and is
-/// skipped.
+/// An early read is skipped as too slow if more requests than this are queued on the bulk connection.
 const QUEUE_DEPTH_MAX: usize = 16;
 
 /// The request for the first bytes of a file.
@@ -48,7 +45,7 @@ impl ChunkIo {
             if self.conns.waiting(store, TrafficClass::Bulk) > QUEUE_DEPTH_MAX {
                 return None;
             }
-            // From a distant store, the bytes would be too old when they arrive, and would be requested again.
+            // Skip distant stores: the data would be stale on arrival, and be requested again.
             let conn =
                 self.conn(store, TrafficClass::Bulk).await.ok().filter(|conn| !is_far(conn.round_trip()))?;
             let send = async |msg| self.send_to_store(&conn, config, store, msg, vec![], None).await.ok();
@@ -71,8 +68,7 @@ impl EarlyRead {
         let ClientChunkReply::Data { pieces } = reply else { return None };
         let parts = verified(&pieces, frame.payload, self.len)?;
         let found: usize = parts.iter().map(Bytes::len).sum();
-        // If fewer bytes were prefetched than the caller wants, the short result would look like the end of
-        // the file.
+        // Returning fewer bytes than the caller wants would look like the end of the file.
         let is_enough = found >= len as usize || found < self.len as usize;
         is_enough.then(|| truncate_parts(parts, len as usize))
     }

@@ -43,8 +43,7 @@ impl ChunkIo {
         LocalRead::Read(len)
     }
 
-    /// Whether a range of a file can be read from local disks. Requests missing disk locations from the
-    /// stores.
+    /// Whether a range of a file can be read from local disks. Requests any missing disk locations.
     pub async fn locate_file_range(self: &Arc<Self>, layout: &Layout, offset: u64, len: u64) -> bool {
         if layout.snapshot() != 0 || !self.may_read_directly() {
             return false;
@@ -74,8 +73,7 @@ impl ChunkIo {
         self.own_rack_first(order)
     }
 
-    /// Whether the client knows where a range is on the disk of a store on this host. If there is such a
-    /// store, the client asks it.
+    /// Whether a range of a chunk can be read from a local disk. Requests its location if necessary.
     async fn locate_chunk_range(
         self: &Arc<Self>,
         config: &ChunkConfig,
@@ -107,8 +105,7 @@ impl ChunkIo {
         asked.await.is_ok() && local.is_located(handle, offset, len)
     }
 
-    /// Reads a range from the disk of a store on this host; `None` if that is not possible for the whole
-    /// range.
+    /// Reads a range from the disk of a local store; `None` unless that works for the whole range.
     pub(super) async fn read_directly(
         self: &Arc<Self>,
         config: &ChunkConfig,
@@ -129,8 +126,7 @@ impl ChunkIo {
         tokio::task::spawn_blocking(read).await.ok()?
     }
 
-    /// Asks the first of these stores that is on this host where a range is, beginning at `from`, and
-    /// remembers the answer.
+    /// Requests and caches the disk location of the range at `from`, from the first local store in `order`.
     async fn locate(&self, config: &ChunkConfig, order: &[StoreId], from: u32) {
         let located = async {
             let (handle, cluster, order) = (config.handle, self.masters.cluster(), order.to_vec());
@@ -170,7 +166,6 @@ impl ChunkIo {
         }
     }
 
-    /// Number of bytes that were read directly.
     pub fn bytes_read_here(&self) -> u64 {
         self.local.bytes()
     }

@@ -41,8 +41,7 @@ impl ReadFailure {
         ReadFailure { code: None, why: why.to_string() }
     }
 
-    /// Keeps the latest failure, unless a store has reported too few strips (`Frozen`), which explains all
-    /// other failures.
+    /// Keeps the latest failure, except that `Frozen` (too few strips) stays, as the cause of the rest.
     fn add(&mut self, later: ReadFailure) {
         if self.code != Some(Code::Frozen) {
             *self = later;
@@ -166,13 +165,11 @@ impl ChunkIo {
         })
     }
 
-    /// The time after which a read is also sent to another store.
     fn hedge_after(&self, config: &ChunkConfig) -> Duration {
         let usual = Duration::from_micros(self.hedge.lock().expect("never poisoned").after_us());
         if config.code().is_some() { usual.max(strip_choice::HEDGE_MIN) } else { usual }
     }
 
-    /// The order in which stores are asked over the network.
     fn remote_order(&self, config: &ChunkConfig, offset: u64, len: u32, tries: usize) -> Vec<StoreId> {
         let is_late = |store| self.conns.is_late(store, TrafficClass::Bulk, self.hedge_after(config));
         if let Some(order) = strip_choice::order(config, offset, len, tries, is_late) {

@@ -24,7 +24,7 @@ pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_millis(700);
 pub(crate) const PUSH_STALL_MS: u64 = 700;
 /// Overall timeout for a transfer along the chain, even if it makes progress.
 const PUSH_TIMEOUT: Duration = Duration::from_secs(10);
-/// From the third unanswered attempt of a write on, its time limit is doubled, at most this often. The network may be congested.
+/// A write's timeout doubles from its third unanswered attempt on, at most this often, to ease congestion.
 const TIMEOUT_DOUBLINGS_MAX: u32 = 3;
 
 /// The parts of a write that stay the same across retries.
@@ -204,8 +204,7 @@ impl ChunkIo {
                 if !attempts.have_begun() {
                     return Err(refusal.clone().into());
                 }
-                // An earlier attempt may have succeeded. If so, the primary answers one more `Write` without
-                // data.
+                // An earlier attempt may have succeeded. Find out with one more `Write` without data.
                 pushed = true;
                 refused = Some(refusal.clone());
                 continue;
@@ -323,8 +322,7 @@ impl ChunkIo {
     async fn commit(&self, write: &Write<'_>, config: &ChunkConfig, limit: Duration) -> Attempt<Result<u64>> {
         let (Ticket { request, lowest }, inline) = (write.open.ticket(), write.inline.clone());
         let payload = if inline.is_some() { vec![write.data.clone()] } else { vec![] };
-        // Without `create`, the primary assumes an old client that does not report overwrites, and waits for
-        // the masters.
+        // Without `create`, the primary assumes unreported overwrites by an old client, and asks the masters.
         let create = Some(config.clone());
         let (handle, offset, len) = (config.handle, write.offset, write.data.len() as u32);
         let msg = ClientChunk::Write { request, lowest, handle, offset, len, inline, create };

@@ -6,8 +6,7 @@ use common::fence::WriterIds;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
-/// A callback that gets new writer ids before any write uses them. Its result is a guard, kept while writes
-/// use these ids.
+/// A callback that gets new writer ids before their first use. Its result is kept while writes use them.
 pub(crate) type Watcher = Box<dyn Fn(WriterIds) -> Box<dyn Send + Sync> + Send + Sync>;
 
 pub(crate) struct Writer {
@@ -39,8 +38,7 @@ impl WriteSession {
         &self.requests
     }
 
-    /// A request counter under a fresh client id, so that its write does not hold up the window of other
-    /// writes.
+    /// A request counter under a fresh client id, for a write that must not hold up the shared window.
     pub fn separate_requests(&self) -> Requests {
         Requests::of(self.ids.id(self.last_number.fetch_add(1, Ordering::Relaxed).wrapping_add(1)))
     }
@@ -55,7 +53,6 @@ impl Writer {
         Writer { current: Mutex::new(WriteSession::new(random_writer_ids(), None)), watcher: OnceLock::new() }
     }
 
-    /// The session for the next write.
     pub fn session(&self) -> Arc<WriteSession> {
         self.current.lock().expect("never poisoned").clone()
     }
@@ -65,7 +62,6 @@ impl Writer {
         self.watcher.get_or_init(|| watcher);
     }
 
-    /// Later writes use these ids.
     pub fn switch_to(&self, ids: WriterIds) {
         let mut current = self.current.lock().expect("never poisoned");
         *current = WriteSession::new(ids, self.watcher.get());

@@ -11,8 +11,7 @@ use tokio::task::JoinSet;
 
 /// How long `Client::close` waits for cancelled tasks to drop their `FileWriter`s.
 const WRITERS_END_TIMEOUT: Duration = Duration::from_millis(300);
-/// How long `Client::close` waits for the deletion of failed uploads. The masters delete the rest after an
-/// hour.
+/// How long `Client::close` tries to delete failed uploads. The masters delete the rest after an hour.
 const DELETION_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Default)]

@@ -65,7 +65,6 @@ impl Appender {
         self.last.as_ref().map(|chunk| chunk.config.handle)
     }
 
-    /// Whether the last chunk has this configuration.
     pub(crate) fn is_at(&self, config: &ChunkConfig) -> bool {
         self.last.as_ref().is_some_and(|chunk| chunk.config == *config)
     }
@@ -75,8 +74,7 @@ impl Appender {
         if record.is_empty() || record.len() > common::limits::APPEND_BYTES_MAX {
             return Err(Refusal::new(Code::BadArgument, "a record has 1 byte to 1 MiB").into());
         }
-        // Stop if the masters refused the last report: further records would change the file without updating
-        // its mtime.
+        // Stop if the last report was refused: more records would change the file, but not its mtime.
         self.receipt.check()?;
         let data = Bytes::copy_from_slice(record);
         loop {
@@ -95,8 +93,7 @@ impl Appender {
                     continue;
                 }
             };
-            // Near the limit of a quota, a chunk is full earlier. Then the masters decide whether there is
-            // another one.
+            // Near a quota's limit `chunk_bytes` is smaller, so the masters get to check the quota sooner.
             if self.used_bytes.max(chunk.length) >= self.chunk_bytes {
                 self.seal(chunk).await?;
                 continue;
@@ -126,8 +123,7 @@ impl Appender {
                     self.last = Some(chunk);
                     return Ok(offset);
                 }
-                // The chunk has refused the record for good, so it does not contain it. The record goes to
-                // the next chunk.
+                // The refusal is final, so the record is not in this chunk. Retry in the next chunk.
                 Err(Error::Refused(r)) if matches!(r.code, Code::ChunkFull | Code::Sealed) => {
                     self.seal(chunk).await?;
                 }

@@ -6,8 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-/// How often holds are renewed. Even when disks are full, the masters keep an unnamed file for four times as
-/// long.
+/// Interval between renewals. Even on full disks, the masters keep an unnamed file four times as long.
 const RENEW_EVERY: Duration = Duration::from_secs(5);
 
 /// The files that this client keeps alive even if they have no name.
@@ -48,7 +47,6 @@ impl Drop for Hold {
     }
 }
 
-/// Renews all holds periodically, until the client is dropped.
 async fn renew_holds(client: Weak<Inner>) {
     loop {
         tokio::time::sleep(RENEW_EVERY).await;

@@ -25,8 +25,7 @@ impl Client {
         while !rest.is_empty() {
             let layout = self.layout(attr.file).await?;
             if at < layout.len() {
-                // Allocate first: a write that finds no space must leave the old data and its object metadata
-                // intact.
+                // Allocate first: a write without space must leave the data and object metadata intact.
                 if add_missing_chunk(self, attr.file, &layout, at..at.saturating_add(rest.len() as u64))
                     .await?
                 {

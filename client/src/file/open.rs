@@ -57,7 +57,6 @@ pub struct OpenFile(Arc<Shared>);
 pub struct Shared {
     client: Client,
     file: FileId,
-    /// Whether data was written through this object.
     has_bytes: AtomicBool,
     /// The number of live `PersistentWrites` guards.
     persistent: Arc<AtomicUsize>,
@@ -82,7 +81,6 @@ impl Deref for OpenFile {
 struct State {
     /// Changes whenever the attributes of the file may have changed.
     version: StateVersion,
-    /// The chunks, if they are known.
     layout: Option<Arc<Layout>>,
     /// `layout` includes all changes that other clients made before this time.
     as_of: Instant,
@@ -107,10 +105,9 @@ struct State {
     keeps_mtime: bool,
     /// When the masters created or truncated the file, unless its time was set since.
     made: Option<Instant>,
-    /// Whether the file had a content tag or the metadata of an object when it was last looked up, and was not
-    /// written to since.
+    /// Whether the file had a content tag or object metadata at the last lookup, and is unwritten since.
     had_object_metadata: bool,
-    /// Whether data was replaced. The length does not show that, so other clients learn of it only from the masters.
+    /// Whether data was replaced. The length does not show that, so other clients depend on a report.
     overwrote: bool,
     /// When `sync` last found overwritten data.
     overwrites_synced: Option<Instant>,
@@ -225,8 +222,7 @@ impl OpenFile {
         self.has_bytes.load(Ordering::Relaxed)
     }
 
-    /// Whether all written data is durable, and the masters know of it or soon will. If that is uncertain,
-    /// the result is `false`.
+    /// Whether all written data is certainly durable, and reported to the masters or queued for a report.
     pub fn is_clean(&self) -> bool {
         self.is_clean_for(self.failures.taken())
     }
@@ -255,8 +251,7 @@ impl OpenFile {
         match state.time_written() {
             _ if !state.is_flushed() || self.failures.has_new(known) => Unsaved::Data,
             Some(_) => Unsaved::Time,
-            // Other clients invalidate their cached data only after a report, and that report must not change
-            // the mtime.
+            // Other clients keep stale data until the overwrite is reported, without a new mtime.
             None if state.overwrote => Unsaved::Data,
             None => Unsaved::Nothing,
         }
@@ -385,8 +380,7 @@ impl OpenFile {
         self.client.inner.io.read_spans_directly(&layout, offset, &mut out[..len], uncached)
     }
 
-    /// Whether the client knows where a range is on disks of this host, so that it can read it directly. If
-    /// not, it asks the stores.
+    /// Whether a range can be read directly from local disks. Requests any missing disk locations.
     #[doc(hidden)]
     pub async fn is_placed(&self, offset: u64, len: u64) -> bool {
         let layout = self.layout(&mut *self.state.lock().await).await;
@@ -421,7 +415,6 @@ impl Drop for Shared {
 }
 
 impl State {
-    /// The initial state, without a known layout.
     fn new(chunk_bytes: u64) -> State {
         State {
             version: StateVersion::default(),
@@ -446,8 +439,7 @@ impl State {
         }
     }
 
-    /// Whether the masters still have a content tag or object metadata for the old data. A truncation clears
-    /// both.
+    /// Whether the masters still have a content tag or object metadata. A truncation clears both.
     fn has_object_metadata(&self) -> bool {
         self.had_object_metadata && self.made.is_none()
     }
@@ -495,8 +487,7 @@ impl State {
     /// Adds writes in flight to a layout: they are part of the file, although they are not committed yet.
     fn with_writes(&self, mut layout: Layout) -> Layout {
         let end = self.in_flight_end();
-        // If another client has truncated the file, the last chunk is sealed, and writes beyond its end are
-        // refused.
+        // After a truncation by another client, the last chunk is sealed, and refuses writes past its end.
         let open = layout.chunks().last().filter(|c| c.config.sealed.is_none() && end > layout.len());
         if let Some((start, length)) = open.map(|c| (c.start, c.length)) {
             layout.set_last_length((end - start).min(self.chunk_bytes).max(length));

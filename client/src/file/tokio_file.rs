@@ -38,7 +38,6 @@ pub struct File {
     file: Arc<OpenFile>,
     /// The write errors from before this handle was opened, which it does not report.
     known: KnownErrors,
-    /// Where the next read or write begins.
     position: u64,
     /// Prefetched data that begins at `position`. `read_bytes` is the size of the next fetch.
     fetched: VecDeque<Bytes>,
@@ -93,7 +92,6 @@ impl File {
         }
     }
 
-    /// Drops what was read in advance.
     fn forget_fetched(&mut self) {
         self.fetched.clear();
         self.read_bytes = READ_BYTES_MIN;
@@ -120,7 +118,6 @@ impl File {
         self.operation = Some(tokio::spawn(work));
     }
 
-    /// Waits for the operation under way.
     fn poll_operation(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let Some(operation) = &mut self.operation else { return Poll::Ready(Ok(())) };
         let done = ready!(Pin::new(operation).poll(cx));

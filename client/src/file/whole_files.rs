@@ -15,7 +15,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-/// The set-user-ID and set-group-ID bits of a mode.
 const SET_ID_BITS: u32 = 0o6000;
 
 /// The result of a copy.
@@ -28,7 +27,7 @@ pub struct Copied {
 }
 
 impl Client {
-    /// Reads a file with one sealed chunk without asking the masters. `None` for any other file, or if the read fails.
+    /// Reads a file with one sealed chunk, bypassing the masters. `None` for other files, or on failure.
     #[doc(hidden)]
     pub async fn read_sealed(&self, known: CachedStat) -> Option<bytes::Bytes> {
         let chunk = known.chunk.filter(|chunk| known.attr.count == 1 && chunk.config.sealed.is_some())?;
@@ -101,8 +100,7 @@ impl Client {
             }
             copied.bytes += chunk.length;
         }
-        // Clear the setuid and setgid bits: another user's program must not run with the rights of the user
-        // who copies it.
+        // Clear setuid and setgid: another user's program must not run with the copier's rights.
         let owner = self.owner();
         let is_own = (attr.uid, attr.gid) == (owner.uid, owner.gid);
         let mode = if is_own { attr.mode } else { attr.mode & !SET_ID_BITS };

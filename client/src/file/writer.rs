@@ -102,8 +102,7 @@ impl FileWriter {
         let inner = &self.client.inner;
         let (path, near, known) =
             (self.path.clone(), inner.config.rack.clone(), &inner.uploads.supports_begin_put);
-        // Check for support instead of just trying: the oldest masters end a client whose first mutation they
-        // cannot decode.
+        // Check for support first: the oldest masters end a client whose first mutation they cannot decode.
         if let Some(length) = self.expected_length
             && (known.load(Ordering::Relaxed) || self.client.status().await?.knows(Feature::Ledger))
         {

@@ -71,7 +71,6 @@ impl Layouts {
     }
 }
 
-/// Whether a chunk should be copied by reference.
 pub(crate) fn may_clone(chunk: &ChunkInfo) -> bool {
     chunk.config.handle == ChunkHandle::HOLE || chunk.length >= CLONE_BYTES_MIN
 }

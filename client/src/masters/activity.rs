@@ -13,8 +13,7 @@ const REPORT_EVERY: Duration = Duration::from_millis(ACTIVITY_MS);
 const IDLE_REPORT_EVERY: Duration = Duration::from_secs(15);
 /// The pause after a leader of an earlier build has not understood a report.
 const UNSUPPORTED_PAUSE: Duration = Duration::from_secs(600);
-/// A closing client sends a final report only if it covers at least this many bytes of I/O. Less is not worth
-/// the wait.
+/// A closing client sends a final report only for at least this much I/O. Less is not worth the wait.
 const FINAL_REPORT_BYTES_MIN: u64 = 1 << 20;
 
 static PROGRAM: OnceLock<String> = OnceLock::new();

@@ -7,8 +7,7 @@ use std::collections::HashMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Maximum number of cached capabilities. Evicting them is harmless, since the masters reissue them on
-/// request.
+/// Maximum number of cached capabilities. The masters reissue an evicted capability on request.
 const KEPT_MAX: usize = 65_536;
 
 /// The latest capability for each replica. After a change of the chunk's epoch, or after some minutes, the store

@@ -17,25 +17,20 @@ use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::{Notify, OwnedMutexGuard};
 use tokio::task::spawn_blocking;
 
-/// How often the client asks the masters for its certificate.
 const RENEW_EVERY: Duration = Duration::from_secs(3600);
 /// Pause before the next attempt after a failure, and before the second step of a rotation. A client without a
 /// certificate looks for a file as often. Masters and stores learn of a new authority sooner.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
-/// Time limit for an answer of the masters.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time limit for connecting to a master with a new certificate.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long an administrator who ends a rotation waits until a master accepts the new certificate, and the pause between
 /// two attempts. Each master looks for a new authority every second.
 const ACCEPTED_WITHIN: Duration = Duration::from_secs(10);
 const HANDSHAKE_RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// The client's certificate, and the file that contains it.
 pub(crate) struct Certificate {
     /// How the client was configured. All its connections share the `credentials` in it.
     config: Config,
-    /// The file with the present certificate.
     file: Mutex<Option<PathBuf>>,
     /// Whether the background task has begun.
     has_begun: AtomicBool,
@@ -75,7 +70,6 @@ impl Certificate {
         self.config.credentials.get().is_some()
     }
 
-    /// The member that the certificate names.
     pub fn principal(&self) -> Option<Principal> {
         self.config.credentials.get()?.principal()
     }
@@ -133,8 +127,7 @@ impl Certificate {
         tokio::spawn(refresh_certificate(Arc::downgrade(masters), self.wake.clone(), first));
     }
 
-    /// Waits for the first check of the credential file against the masters. Short-lived programs never reach
-    /// a second check.
+    /// Waits for the first check of the credential file, the only check that a short-lived program gets.
     pub async fn wait_for_first_check(&self) {
         drop(self.first_check.lock().await);
     }
@@ -252,7 +245,6 @@ impl Certificate {
     }
 }
 
-/// The credential file as the client uses it.
 #[derive(Default)]
 struct LoadedFile {
     /// The text that was last read or written.
@@ -287,10 +279,8 @@ fn with_certificate(text: &str, read: &str, new: CredentialFile) -> Result<Optio
     toml::to_string(&new).map(Some).map_err(|error| error.to_string())
 }
 
-/// The credential file as it is on the disk.
 pub(crate) struct FileOnDisk {
-    /// The canonical path. `cairn up` creates a symlink to the file of a local cluster, which a rewrite must
-    /// not replace.
+    /// The canonical path, so that a rewrite does not replace the symlink that `cairn up` creates.
     pub path: PathBuf,
     pub text: String,
     changed: SystemTime,
@@ -372,8 +362,7 @@ async fn refresh_certificate(
         };
         drop((masters, first.take()));
         if tokio::time::timeout(pause, wake.notified()).await.is_ok() {
-            // Limit the rate of renewals: many requests may fail on the same server, and each wakes this
-            // task.
+            // Rate-limit renewals: every request that fails on the same server wakes this task.
             tokio::time::sleep(RETRY_PAUSE.saturating_sub(began.elapsed())).await;
         }
     }

@@ -126,8 +126,7 @@ fn find(dir: &Path, config: &Config) -> Result<Option<OwnFile>, Refusal> {
     found.map_or(Ok(None), |(_, path, file)| load_credential(path, &file))
 }
 
-/// Logs a problem with a credential file, unless that was done: a client without a certificate looks for a file every
-/// 10 seconds.
+/// Logs each problem only once, since a client without a certificate rereads the files every 10 seconds.
 pub(crate) fn warn_once(problem: String) {
     static LOGGED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     if !LOGGED.lock().expect("never poisoned").insert(problem.clone()) {

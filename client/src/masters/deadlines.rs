@@ -16,12 +16,11 @@ use std::time::{Duration, Instant};
 
 /// The masters refuse a change this long before its client gives up, since their clocks differ.
 const CLOCK_SKEW_MARGIN: Duration = Duration::from_secs(1);
-/// How long a reading of the leader's clock is used. Clocks drift by far less than `CLOCK_SKEW_MARGIN` in this time.
+/// How long a reading of the leader's clock is used. Drift stays far below `CLOCK_SKEW_MARGIN`.
 const READING_TTL: Duration = Duration::from_secs(60);
 /// If the masters do not support deadlines, the client checks again after this time.
 const UNSUPPORTED_TTL: Duration = Duration::from_secs(5);
 
-/// What a client knows of the leader's clock.
 #[derive(Default)]
 pub(super) struct LeaderClock(Mutex<Option<Reading>>);
 
@@ -68,7 +67,7 @@ impl Masters {
             };
             let timed = change.clone().only_if(Condition::Before(before_ns));
             match self.in_foreground(self.mutate_until(timed, deadline)).await {
-                // The leader's clock is ahead of the reading, or the masters were restored to an earlier version.
+                // The leader's clock is ahead of the reading, or a restore has lowered the version.
                 Err(Error::Refused(refusal))
                     if matches!(refusal.code, Code::Busy | Code::UnknownVersion | Code::BadBody)
                         && Instant::now() + FIRST_PAUSE < last =>

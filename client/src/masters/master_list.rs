@@ -1,5 +1,4 @@
-//! Keeps the addresses of the masters in the client's file up to date. After a change of the group, the file can be used as
-//! before.
+//! Keeps the masters' addresses in the credential file up to date, so it survives changes of the group.
 
 use super::Masters;
 use crate::masters::certificate::FileOnDisk;

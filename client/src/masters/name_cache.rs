@@ -15,15 +15,14 @@ use tokio::sync::Notify;
 
 /// Timeout of one lease request, after which the next is sent.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(250);
-/// While programs use the cache, but there is no lease, this is how often to look whether one can be requested.
+/// How often a cache that is in use, but has no lease, checks whether it may request a lease.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Most invalidations in the kernel complete within this time.
 const INVALIDATION_WAIT: Duration = Duration::from_millis(2);
 /// Masters of an earlier build are asked again for a lease after this time: they may have been upgraded.
 const UNSUPPORTED_PAUSE_MS: u64 = 60_000;
 
-/// A callback that invalidates entries in the kernel's cache. Its future completes when the kernel has done
-/// so.
+/// A callback that invalidates entries in the kernel's cache, and completes when the kernel is done.
 pub type InvalidateInKernel =
     Box<dyn Fn(KernelInvalidation) -> Pin<Box<dyn Future<Output = ()> + Send>> + Send + Sync>;
 
@@ -42,7 +41,6 @@ pub(crate) struct CacheGrant {
     pub seen: Option<ChangeSeen>,
 }
 
-/// The names and attributes that a mount has in its cache.
 pub(crate) struct NameCache {
     names: Mutex<Names>,
     invalidate_in_kernel: InvalidateInKernel,
@@ -63,8 +61,7 @@ impl ChangeInFlight {
         pending.lease.map(|lease| CacheLeaseRef { lease, number })
     }
 
-    /// Applies the outcome of the mutation to the cache, and invalidates the entries that the kernel does not
-    /// update itself.
+    /// Applies the outcome to the cache, and invalidates the entries that the kernel does not update itself.
     pub async fn end(mut self, done: &Result<(MasterReply, Option<CacheGrant>)>) {
         let outcome = match done {
             Ok((_, Some(CacheGrant { read_ns, seen, .. }))) => {

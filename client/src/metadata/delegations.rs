@@ -26,8 +26,7 @@ impl Client {
         }
     }
 
-    /// Asks which directories this client shall return, and renews its delegations. Refused with `ClientEnded` if
-    /// they are lost.
+    /// Polls for recalled directories, and renews the delegations. `ClientEnded` means that they are lost.
     pub async fn delegation_recalls(&self, holder: ClientId, deadline: Instant) -> Result<DirectoryRecalls> {
         match self.inner.masters.ask_until(&MasterRequest::DelegationRecalls { holder }, deadline).await? {
             MasterReply::Delegation(DelegationReply::Recalls(recalls)) => Ok(recalls),

@@ -15,12 +15,10 @@ use std::time::{Duration, Instant, SystemTime};
 
 /// How long a report is delayed, so that several can be sent in one batch.
 const BATCH_DELAY: Duration = Duration::from_millis(20);
-/// The batching delay for the reports of an `Appender`. Longer, because each batch is an entry in the
-/// masters' log.
+/// The longer batching delay for the reports of an `Appender`: each batch costs a Raft log entry.
 pub(crate) const APPEND_BATCH_DELAY: Duration = Duration::from_secs(1);
 /// How long a client relies on the masters' answer to `Overwriting`. Its clock may be slower than theirs.
 const ANNOUNCEMENT_TTL: Span = Span::from_ms(OVERWRITING_MS * 9 / 10);
-/// Pause after a failed report.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How long reported times are remembered. An older answer of the masters may still arrive within this time.
 const SENT_TIMES_TTL: Duration = Duration::from_secs(2);
@@ -34,8 +32,7 @@ pub(crate) fn nanos(time: SystemTime) -> i64 {
     time.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_nanos() as i64)
 }
 
-/// Whether a file has a content tag or object metadata, which `Reports::begin_write` must clear before a
-/// write.
+/// Whether a file has a content tag or object metadata, which `Reports::begin_write` must clear.
 pub(crate) fn has_object_metadata(attr: &Attr) -> bool {
     attr.kind == FileKind::File && attr.device & DESCRIBED != 0
 }
@@ -82,14 +79,11 @@ struct State {
     sent_times: HashMap<FileId, (i64, Option<Instant>)>,
     /// Files that may be overwritten without a report until this time, by `boot_time`. A file's next report ends that period at the masters.
     overwriting: HashMap<FileId, Time>,
-    /// Whether the masters have refused `Overwriting` as unsupported. Reset whenever they acknowledge a
-    /// report.
+    /// Whether the masters have refused `Overwriting` as unsupported since they last acknowledged a report.
     lacks_announcements: bool,
-    /// When the last report of a file was created.
     queued_at: HashMap<FileId, Instant>,
     /// When a task will send the waiting reports.
     due: Option<Instant>,
-    /// Since when a report to the masters has been unanswered.
     unanswered_since: Option<Instant>,
 }
 
@@ -111,8 +105,7 @@ impl State {
         for Queued { report, .. } in &taken {
             if let Some(mtime_ns) = report.mtime_ns {
                 self.overwriting.remove(&report.file);
-                // Record the mtime before sending, so that lookups still find it while the report is in
-                // flight.
+                // Record the mtime now, so that lookups find it while the report is in flight.
                 self.sent_times.insert(report.file, (mtime_ns, None));
             }
         }
@@ -126,8 +119,7 @@ impl State {
         for Queued { report: WriteReport { file, mtime_ns, .. }, receipts } in sent {
             if let Some(refusal) = refusal_of(file) {
                 receipts.iter().for_each(|receipt| receipt.refuse(&refusal));
-                // A report without an mtime is only a hint, which readers send too, so its refusal needs no
-                // warning.
+                // A report without an mtime is only a hint, also sent by readers, and needs no warning.
                 if mtime_ns.is_some() {
                     self.sent_times.remove(&file);
                     tracing::warn!(%file, %refusal, "a file was written to, but the masters refuse to change its time");
@@ -161,12 +153,10 @@ impl Reports {
         self.state.lock().expect("never poisoned")
     }
 
-    /// Queues a report, which is sent a little later.
     pub async fn queue(self: &Arc<Self>, report: WriteReport) -> Receipt {
         self.queue_within(BATCH_DELAY, report).await
     }
 
-    /// Queues a report, which is sent within this time.
     pub async fn queue_within(self: &Arc<Self>, wait: Duration, report: WriteReport) -> Receipt {
         if report.file.is_in_snapshot() {
             // The masters would refuse the reports of all other files together with this one.
@@ -231,8 +221,7 @@ impl Reports {
 
     /// See `Client::send_reports`.
     pub async fn send(self: &Arc<Self>) -> Result<()> {
-        // This runs as a task of its own, because it must not be cancelled between taking reports and putting
-        // them back.
+        // Spawn a task: a cancellation between taking reports and putting them back would lose them.
         let reports = self.clone();
         let sent = tokio::spawn(async move { reports.send_all().await });
         sent.await.unwrap_or(Err(Error::Unexpected("report writes")))

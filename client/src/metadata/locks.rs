@@ -36,8 +36,7 @@ impl Client {
         }
     }
 
-    /// Releases the delegated ranges of a file, except for `keep`. `recalled` says that another client has
-    /// requested them.
+    /// Releases a file's delegated ranges except for `keep`. `recalled` means another client wants them.
     #[doc(hidden)]
     pub async fn unclaim(
         &self,

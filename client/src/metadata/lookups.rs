@@ -64,8 +64,7 @@ impl Client {
                 let layout = self.inner.layouts.with_exact_length(Layout::new(vec![chunk], 0)).await?;
                 if let Some(now) = layout.chunks().last() {
                     if now.config.epoch != last.config.epoch {
-                        // Evict the stale configuration, or the next request would again go to the old
-                        // primary, which may be dead.
+                        // Evict the stale configuration, whose primary may be dead.
                         self.evict_cached_inode(attr.file);
                     }
                     if let Some(length) = now.config.sealed.filter(|_| last.config.sealed.is_none()) {
@@ -176,7 +175,6 @@ impl Client {
         entry
     }
 
-    /// All chunks of a file, with the exact length of the last one.
     #[doc(hidden)]
     pub async fn layout(&self, file: FileId) -> Result<Layout> {
         self.inner.layouts.fetch_exact(file).await

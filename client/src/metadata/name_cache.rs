@@ -1,4 +1,4 @@
-//! Answers the lookups of a mount from its cache of names, and fills the cache with the answers of the masters.
+//! Serves a mount's lookups from its name cache, and fills the cache with the masters' replies.
 
 use crate::masters::name_cache::{CacheGrant, InvalidateInKernel, NameCache};
 use crate::support::boot_time::boot_time;
@@ -20,8 +20,7 @@ impl Client {
         self.inner.masters.name_cache()
     }
 
-    /// Enables the cache of names and attributes, for a mount. The callback `drop_in_kernel` invalidates the
-    /// kernel's entries.
+    /// Enables a mount's cache of names and attributes. `drop_in_kernel` invalidates the kernel's entries.
     pub fn cache_names(&self, drop_in_kernel: InvalidateInKernel) {
         self.inner.masters.cache_names(drop_in_kernel);
     }
@@ -76,7 +75,6 @@ impl Client {
         }
     }
 
-    /// The attributes of an inode, as in a lookup.
     pub async fn look_up_inode(&self, inode: FileId) -> Result<CachedStat> {
         let path = inode_path(inode);
         let Some(cache) = self.name_cache() else { return self.lookup_with_chunk(&path).await };
@@ -136,7 +134,6 @@ impl Client {
         self.name_cache().map_or(vec![], |cache| cache.names().inodes_in(directory))
     }
 
-    /// The result of a lookup, if it is in the cache.
     pub fn known_stat(&self, inode: FileId) -> Option<CachedStat> {
         self.name_cache()?.names().attr(boot_time(), inode).cloned().map(CachedStat::from)
     }
@@ -176,8 +173,7 @@ impl Client {
         times.unwrap_or_default()
     }
 
-    /// Records that the kernel caches a name in a delegated directory up to `until`, or, without `name`, the
-    /// attributes of `inode`.
+    /// Records that the kernel caches a `name` in a delegated directory, or else `inode`'s attributes.
     pub fn record_kernel_entry(&self, directory: FileId, name: Option<&[u8]>, inode: FileId, until: Time) {
         if let Some(cache) = self.name_cache() {
             cache.names().on_delegated_kernel_reply(boot_time(), directory, name, inode, until);
@@ -205,7 +201,6 @@ impl Client {
         self.name_cache().is_some_and(|cache| cache.names().on_renamed(boot_time(), from, to))
     }
 
-    /// Whether an inode is known to have no extended attributes.
     pub fn lacks_xattrs(&self, inode: FileId) -> bool {
         let known = |cache: &Arc<NameCache>| {
             cache.names().attr(boot_time(), inode).is_some_and(|known| known.lacks_xattrs)

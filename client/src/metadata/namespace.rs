@@ -9,8 +9,7 @@ use common::{Feature, FileId};
 use std::time::Instant;
 
 impl Client {
-    /// Creates a directory. With `parents`, missing parents are created, and an existing directory is no
-    /// error.
+    /// Creates a directory. With `parents`, behaves like `mkdir -p`.
     pub async fn mkdir(&self, path: &[u8], parents: bool, mode: u32) -> Result<()> {
         let (path, owner) = (path.into(), self.inner.config.owner);
         self.mutate(Mutation::Mkdir { path, parents, mode, owner }).await.map(drop)
@@ -44,8 +43,7 @@ impl Client {
         self.inner.masters.mutate_with_deadline(change).await.map(drop)
     }
 
-    /// Renames a file or directory atomically. A file that is replaced goes into the trash, if all masters
-    /// support that.
+    /// Renames atomically. A replaced file goes into the trash, if all masters support that.
     pub async fn replace(&self, from: &[u8], to: &[u8]) -> Result<()> {
         if !self.status().await?.has(Feature::Replace) {
             return self.rename(from, to, true).await;
@@ -87,8 +85,7 @@ impl Client {
         self.inner.reports.send().await
     }
 
-    /// Time of the last write to a file, if its report was sent recently or still waits. In nanoseconds since
-    /// 1970.
+    /// The mtime in a file's queued or recently sent report, in nanoseconds since 1970.
     #[doc(hidden)]
     pub fn reported_mtime(&self, file: FileId) -> Option<i64> {
         self.inner.reports.reported_mtime(file)

@@ -50,8 +50,7 @@ impl LastChunks {
         self.chunks.lock().expect("never poisoned").get(&file).map(|known| known.config.clone())
     }
 
-    /// Caches a length that was requested from the primary at `asked`, unless the result of a later request
-    /// is cached.
+    /// Caches a length that was requested from the primary at `asked`, unless a newer length is cached.
     pub fn set_length(&self, file: FileId, chunk: &ChunkInfo, length: ReportedLength, asked: Instant) {
         self.remember(file, Some(chunk));
         if let Some(known) = self.chunks.lock().expect("never poisoned").get_mut(&file)
@@ -71,8 +70,7 @@ impl LastChunks {
 
 #[doc(hidden)]
 impl Client {
-    /// Asks the primary of an open last chunk for the length, once. If it does not answer, `exact_stat`
-    /// repeats the request.
+    /// Requests the length of an open last chunk from its primary, once. `exact_stat` does the retries.
     pub async fn ask_length(&self, known: &mut CachedStat) {
         if let Some(chunk) = known.chunk.as_ref().filter(|_| known.lacks_length()) {
             let (chunk, asked) = (chunk.clone(), Instant::now());
@@ -99,8 +97,7 @@ impl Client {
         Some(early)
     }
 
-    /// Fills in a cached length that is less than a second old, unless this client has reported a write to
-    /// the file since.
+    /// Fills in a length cached less than a second ago, unless this client has reported a write since.
     pub fn add_recent_length(&self, known: &mut CachedStat) {
         if let Some(chunk) = known.chunk.as_ref().filter(|_| known.lacks_length()) {
             let recent = self.inner.last_chunks.recent(known.attr.file, chunk);

@@ -42,8 +42,7 @@ impl Client {
         self.mutate_for_attr(Mutation::Mkdir { path, parents: false, mode, owner }).await
     }
 
-    /// Creates a file with this owner. With `chunk` it also gets its first chunk, because data will follow
-    /// soon.
+    /// Creates a file with this owner, and with `chunk` also its first chunk, for data that follows soon.
     #[doc(hidden)]
     pub async fn make_file(&self, path: Vec<u8>, mode: u32, owner: Owner, chunk: bool) -> Result<ExactStat> {
         let asked = Instant::now();
@@ -102,8 +101,7 @@ impl Client {
         self.mutate_for_attr(mutation_by_user(user, NameChange::Unlink { path, only })).await
     }
 
-    /// Renames atomically, and returns the attributes of the renamed inode. `user` is as in
-    /// [`Self::exchange`].
+    /// Renames atomically, and returns the renamed inode's attributes. `user` is as in `exchange`.
     #[doc(hidden)]
     pub async fn move_name(
         &self,

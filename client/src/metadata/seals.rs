@@ -12,7 +12,6 @@ use std::time::{Duration, SystemTime};
 
 /// How long seals are batched, so that they share a flush of the masters' log.
 const BATCH_DELAY: Duration = Duration::from_millis(100);
-/// Maximum number of seals that are under way.
 const CONCURRENT_SEALS: usize = 128;
 /// Maximum number of queued seals. Further files stay unsealed.
 const WAITING_MAX: usize = 4096;
@@ -39,7 +38,6 @@ impl Seals {
 
 #[doc(hidden)]
 impl Client {
-    /// Seals the last chunk of a file soon, if it is open.
     pub(crate) fn seal_later(&self, file: FileId, config: &ChunkConfig) {
         self.queue_seal(file, config, WAITING_MAX);
     }

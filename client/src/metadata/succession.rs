@@ -13,8 +13,7 @@ const FENCE_REQUEST_NUMBER: u64 = 1 << 62;
 
 #[doc(hidden)]
 impl Client {
-    /// Calls `watcher` with the id under which this client changes metadata: now, and before each new id is
-    /// used.
+    /// Calls `watcher` with the client id for metadata changes: now, and before each new id is used.
     pub fn watch_id(&self, watcher: impl Fn(ClientId) + Send + Sync + 'static) {
         self.inner.masters.watch_client(Box::new(watcher));
     }
@@ -59,7 +58,7 @@ impl Client {
         }
     }
 
-    /// Gives files the present modification time. An ended client has written to them, and has not reported that.
+    /// Sets the mtime of files to now, on behalf of a dead client that never reported its writes to them.
     pub async fn report_written(&self, files: &[FileId]) -> Result<()> {
         let mtime_ns = Some(nanos(SystemTime::now()));
         for &file in files {

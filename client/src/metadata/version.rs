@@ -5,12 +5,11 @@ use crate::{Client, Error, Result};
 use common::Feature;
 use std::time::{Duration, Instant};
 
-/// How often the masters are polled for their version.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[doc(hidden)]
 impl Client {
-    /// Waits until the masters have agreed on a state machine version with this feature, like `wait_for_rules`.
+    /// Like `wait_for_rules`, for the state machine version that introduces this feature.
     pub async fn wait_for_feature(&self, feature: Feature, waits: impl FnMut(&str)) -> Result<Vec<String>> {
         self.wait_for_rules(feature.version(), waits).await
     }

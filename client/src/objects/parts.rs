@@ -30,8 +30,7 @@ impl Bucket {
             }
             moved => moved?,
         }
-        // Removing `UPLOADS` fails while there are other uploads, and a leftover empty directory does no
-        // harm.
+        // Ignore errors: other uploads may remain in `UPLOADS`, and an empty directory does no harm.
         let _ = self.delete_one(Deletion::EmptyDirectory(UPLOADS.into())).await;
         Ok(())
     }

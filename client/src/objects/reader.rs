@@ -80,7 +80,7 @@ impl Bucket {
         Ok(Put { tag: info.tag, attributes, ..Put::default() })
     }
 
-    /// Opens an object that was just looked up. An object with a single sealed chunk needs no further request.
+    /// Opens an object that was just looked up, without a further request if it has one sealed chunk.
     pub async fn open(&self, object: &Object) -> Result<ObjectReader> {
         let (client, attr) = (&self.client, object.attr.clone());
         let hold = Arc::new(Hold::new(client, attr.file));

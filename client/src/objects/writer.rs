@@ -137,8 +137,7 @@ impl Staged {
 
 impl Drop for Staged {
     fn drop(&mut self) {
-        // Safe even if an unanswered request has given the file a key: the masters delete only a file without
-        // a name.
+        // Safe even after a put with an unknown outcome: the masters delete only a file without a name.
         if !*self.has_key.get_mut() {
             self.bucket.delete_later(vec![Deletion::Unnamed(self.file)]);
         }

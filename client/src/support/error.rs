@@ -8,8 +8,7 @@ pub enum Error {
     /// A server refused the request, so nothing was changed.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// There was no answer before the deadline. If the request would change something, it is unknown whether
-    /// it did.
+    /// No reply came before the deadline. A requested change may or may not have been made.
     #[error("{action}: no answer within {ms} ms{} (last: {last})", outcome(.action))]
     Unknown {
         /// A description of the request.

@@ -69,12 +69,10 @@ impl Requests {
 }
 
 impl OpenRequest<'_> {
-    /// Number of the request, the same in all attempts.
     pub fn id(&self) -> RequestId {
         self.request
     }
 
-    /// The ticket for the next attempt of this request.
     pub fn ticket(&self) -> Ticket {
         self.requests.counter.lock().expect("never poisoned").ticket(self.request)
     }

@@ -1,5 +1,4 @@
-//! Runs the first step of a request on the calling thread. Until the request waits for something, no other
-//! thread has to be woken.
+//! Polls a request's future once on the calling thread, which saves waking another thread until it waits.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -9,7 +8,6 @@ use tokio::runtime::Handle;
 
 type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// Continues a future after its first step.
 struct Continuation {
     runtime: Handle,
     state: Mutex<State>,
@@ -20,9 +18,7 @@ enum State {
     FirstPoll,
     /// The future was woken during its first step.
     Woken,
-    /// The future waits.
     Pending(Task),
-    /// The future is a task of the runtime.
     Spawned,
 }
 

@@ -31,7 +31,6 @@ enum Kind {
     OtherToStore,
 }
 
-/// The numbers of requests since the client was started.
 #[derive(Default)]
 pub(crate) struct RequestCounts {
     requests: [AtomicU64; NAMES.len()],

@@ -3,7 +3,6 @@
 use std::fmt;
 use std::time::Duration;
 
-/// A wait longer than this is reported to the callback.
 const REPORT_AFTER: Duration = Duration::from_secs(1);
 
 /// Called with what the client waits for, such as "the masters 10.0.0.1:7000".

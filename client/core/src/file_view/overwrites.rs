@@ -36,7 +36,6 @@ struct RunningWrite {
     data: Option<Bytes>,
 }
 
-/// A read into the kernel's pages.
 #[derive(Debug)]
 struct PageRead {
     range: Range<u64>,
@@ -63,8 +62,7 @@ pub struct Overwrite {
 pub struct Overtaken {
     /// The write, registered as `begin_overwrite` registers a direct write.
     pub write: Overwrite,
-    /// Whether stale bytes may have been written back over the write, which must then be repeated after the
-    /// invalidation.
+    /// Whether to repeat the write after the invalidation, since a stale page may have overwritten it.
     pub must_repeat: bool,
 }
 

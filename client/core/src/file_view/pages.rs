@@ -2,8 +2,7 @@
 
 use common::Serial;
 
-/// Identifies one state of a file's data. Each change that `fsync` or `close` has confirmed yields a new
-/// version.
+/// A version of a file's data. Each change that `fsync` or `close` has confirmed yields a new version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Version {
     /// Modification time and change time, as the masters have them. Writes that are not reported yet do not count:
@@ -18,7 +17,7 @@ pub struct Version {
 /// reaches the mount. So an invalidation removes the pages of all earlier requests.
 #[derive(Debug, Default)]
 pub(super) struct Pages {
-    /// How many requests have filled pages. `invalidated` counts the requests before the last full invalidation.
+    /// How many requests have filled pages: in total, and before the last full invalidation.
     filled: u64,
     invalidated: u64,
     /// How many requests came before the latest invalidation of the file's last page.
@@ -51,7 +50,6 @@ impl Pages {
         self.filled
     }
 
-    /// The mark of the last full invalidation.
     pub fn invalidated_mark(&self) -> u64 {
         self.invalidated
     }

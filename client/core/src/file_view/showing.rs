@@ -24,10 +24,8 @@ pub enum Action {
     DropPages,
     /// Read the byte at this offset, and call `KernelRefresh::lacks_byte` if that fails.
     ReadByte(u64),
-    /// Store the byte just read in the page cache, which raises the kernel's length, and invalidate that page
-    /// again.
+    /// Store the byte just read in the page cache to raise the kernel's length, then invalidate its page.
     StoreByte(u64),
-    /// Invalidate the cached attributes.
     DropAttributes,
 }
 
@@ -61,8 +59,7 @@ impl KernelRefresh {
         KernelRefresh { current: None, stage: Stage::New, length: 0, truncations: 0 }
     }
 
-    /// A refresh before the reply to `open` or to a lock request. Afterwards, programs read this version or a
-    /// later one.
+    /// A refresh before the reply to `open` or a lock. Afterwards, programs read at least this version.
     pub fn of_version(found: Measured, version: Option<Version>) -> KernelRefresh {
         KernelRefresh { current: Some((found, version)), ..KernelRefresh::of_length() }
     }

@@ -12,8 +12,7 @@ use std::ops::Bound;
 const NODES_MAX: usize = 200_000;
 /// The size of the cache is checked after this many insertions.
 const SIZE_CHECK_INTERVAL: usize = 1024;
-/// Maximum size of `Tables::changes`. On overflow, the time of the latest change applies to all names and
-/// inodes.
+/// Maximum size of `Tables::changes`. On overflow, all entries count as changed at the latest time in it.
 const CHANGES_MAX: usize = 4096;
 
 /// An inode as the masters have reported it.
@@ -30,14 +29,12 @@ pub struct CachedInode {
 }
 
 impl CachedInode {
-    /// Converts an entry of a directory listing.
     pub fn listed(entry: EntryPlus, read_ns: u64) -> CachedInode {
         let EntryPlus { name: _, attr, chunk, has_xattrs } = entry;
         CachedInode { attr, chunk, lacks_xattrs: !has_xattrs, read_ns }
     }
 }
 
-/// The result of looking a name up in the cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NameLookup {
     Found(FileId),
@@ -145,7 +142,6 @@ impl Tables {
         Some((&node.known, node.directory, node.until))
     }
 
-    /// Whether all names of a directory were listed.
     pub fn is_listed(&self, directory: FileId) -> bool {
         self.directories.get(&directory).is_some_and(|known| known.listed == Some(Listed::All))
     }
@@ -174,7 +170,6 @@ impl Tables {
         Some((page, false))
     }
 
-    /// The inodes of a directory's cached entries.
     pub fn inodes_in(&self, directory: FileId) -> Vec<FileId> {
         let names = self.directories.get(&directory).into_iter().flat_map(|known| known.names.values());
         names
@@ -308,8 +303,7 @@ impl Tables {
 
     // --- changes ---------------------------------------------------------------------------------
 
-    /// Invalidates a name or, without `name`, the attributes of inode `at`. Replies read before the log time
-    /// `from_ns` are stale.
+    /// Invalidates a `name`, or else the attributes of `at`. Replies read before `from_ns` are stale.
     pub fn invalidate(&mut self, at: FileId, name: Option<&[u8]>, from_ns: u64) {
         match name {
             Some(name) => {
@@ -327,8 +321,7 @@ impl Tables {
         *last = from_ns.max(*last);
     }
 
-    /// Records that a file's last chunk was sealed at this length. Any later change of the file invalidates
-    /// the entry first.
+    /// Records the seal of a file's last chunk. Any later change of the file invalidates the entry first.
     pub fn sealed(&mut self, file: FileId, handle: ChunkHandle, length: u64) {
         let Some(CachedInode { attr, chunk, .. }) = self.nodes.get_mut(&file).map(|node| &mut node.known)
         else {
@@ -367,8 +360,7 @@ impl Tables {
         }
     }
 
-    /// Clears everything, including the log times of changes: the masters may have been restored from a
-    /// backup.
+    /// Clears everything, even the log times of changes: the masters may have been restored from a backup.
     pub fn forget_all(&mut self) {
         *self = Tables { last: self.last, ..Tables::default() };
     }

@@ -4,17 +4,14 @@ use super::{KernelInvalidation, NameIn};
 use common::{FileId, Span, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Expired entries are pruned when the number of entries has doubled since the last pruning, and is at least
-/// this.
+/// Expired entries are pruned whenever the table has doubled in size, but not below this size.
 const PRUNE_ENTRIES_MIN: usize = 1024;
 /// A reply reaches the kernel within this time, unless the whole machine stalls.
 const REPLY_DELIVERY_MAX: Span = Span::from_ms(50);
 
-/// The kernel starts a reply's timeout only when the calling program runs again. So replies are remembered
-/// this much longer.
+/// Extra time to remember a reply: the kernel starts its timeout only when the calling program runs again.
 const SCHEDULING_DELAY_MAX: Span = Span::from_ms(2000);
 
-/// The last answer to the kernel about a name or an inode.
 #[derive(Clone, Copy, Debug)]
 struct KernelReply {
     number: u64,
@@ -47,7 +44,6 @@ impl KernelCacheEntries {
         (until > now).then_some(KernelReply { number: self.last_reply, at: now, until })
     }
 
-    /// Records that the kernel may cache a name up to `until`.
     pub fn add_name(&mut self, now: Time, place: NameIn, until: Time) {
         if let Some(reply) = self.next_reply(now, until) {
             self.names.insert(place, reply);

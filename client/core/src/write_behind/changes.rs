@@ -1,4 +1,4 @@
-//! Creates, changes, removes and renames inodes in delegated directories as the masters would, and queues each change.
+//! Applies namespace changes in delegated directories as the masters would, and queues each change.
 
 use super::queue::DataState;
 use super::{AttrChange, Change, ChangeKind, Local, NewNode, Place, ReservedFile, WriteBehind, tables};
@@ -110,8 +110,7 @@ impl WriteBehind {
         }
     }
 
-    /// Changes attributes. `known` holds attributes freshly fetched from the masters, which are used if the
-    /// local copy may be stale.
+    /// Changes attributes. `known`, freshly fetched from the masters, replaces a possibly stale local copy.
     pub fn set_attr(
         &mut self,
         inode: FileId,
@@ -151,7 +150,7 @@ impl WriteBehind {
         Local::Done(attr)
     }
 
-    /// Removes a name: that of an empty directory if `is_directory`, else that of anything else. Returns the inode.
+    /// Removes a name, like `rmdir` if `is_directory` and like `unlink` otherwise. Returns the inode.
     pub fn unlink(&mut self, place: Place, is_directory: bool, now: Time, now_ns: i64) -> Local<FileId> {
         if !self.holds(place.directory, now) {
             return Local::NotHere;

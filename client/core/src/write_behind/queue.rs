@@ -48,7 +48,6 @@ struct UnsentInode {
     pending_closes: u32,
     /// The greatest length at any close. The file cannot have shrunk: its name is sent before a truncation.
     closed_length: u64,
-    /// The number of writable handles.
     writers: u32,
     /// The number of the queued change that unlinks the inode again.
     removal: Option<u64>,
@@ -149,14 +148,12 @@ impl Queue {
         self.uncreated.get(&file).is_some_and(|new| new.bytes.is_some() && !self.is_in_flight(new.change))
     }
 
-    /// Adjusts the number of writable handles of a new file.
     pub fn count_writer(&mut self, file: FileId, by: i32) {
         if let Some(new) = self.uncreated.get_mut(&file) {
             new.writers = new.writers.saturating_add_signed(by);
         }
     }
 
-    /// Records that the flush of a closed file has begun.
     pub fn begin_close(&mut self, file: FileId) {
         if let Some(new) = self.uncreated.get_mut(&file) {
             new.bytes = Some(DataState::Closing);
@@ -169,19 +166,17 @@ impl Queue {
         self.uncreated.get(&file).is_some_and(|new| new.pending_closes > 0 && new.removal.is_none())
     }
 
-    /// Stores have refused bytes of a file.
     pub fn set_refused(&mut self, file: FileId) {
         if let Some(new) = self.uncreated.get_mut(&file) {
             new.is_refused = true;
         }
     }
 
-    /// Whether a program may still write to a new file.
     pub fn has_open_bytes(&self, file: FileId) -> bool {
         self.uncreated.get(&file).is_some_and(|new| new.bytes == Some(DataState::Open))
     }
 
-    /// All replicas have the bytes of one close, and the file had this length then. Closes can end in any order.
+    /// Records that the data of one `close` is durable, up to `length`. Closes can complete in any order.
     pub fn close_is_durable(&mut self, file: FileId, length: u64) {
         let Some(new) = self.uncreated.get_mut(&file) else { return };
         new.closed_length = new.closed_length.max(length);
@@ -206,7 +201,6 @@ impl Queue {
         self.queued_change(self.uncreated.get(&inode)?.change)
     }
 
-    /// A change that is not being sent yet.
     fn queued_change(&mut self, change: u64) -> Option<&mut Change> {
         if self.is_in_flight(change) {
             return None;
@@ -305,8 +299,7 @@ impl Queue {
     /// also removes it: after a crash between two batches, the file would be there without its bytes.
     fn sendable_count(&self, urgent: bool, now: Time) -> usize {
         let (mut ready, mut size) = (0, 0);
-        // `until` is the minimum size of the batch; `is_flushing` is whether data of its files is still in
-        // flight.
+        // The minimum size of the batch, and whether data of its files is still in flight.
         let (mut until, mut is_flushing) = (0, false);
         for (count, (at, change)) in (1..).zip(&self.changes) {
             size += change.size();
@@ -346,8 +339,7 @@ impl Queue {
                 new.is_complete = new.removal.is_some();
                 if let Some(DataState::Durable { length: durable }) = new.bytes {
                     (*length, new.is_complete) = (durable, true);
-                    // Seal only without writers: the primary does not learn of this seal, and would
-                    // acknowledge writes beyond it.
+                    // Seal only without writers: the primary, unaware of the seal, would accept more data.
                     if new.writers == 0 || Mutant::SealedUnderWriter.on() {
                         *mode |= NAME_SEALS;
                     }

@@ -25,15 +25,13 @@ pub type Page<T> = (Vec<(Vec<u8>, T)>, bool);
 pub(super) struct Tables {
     directories: BTreeMap<FileId, Directory>,
     nodes: BTreeMap<FileId, Node>,
-    /// Directories whose delegation is being requested, each with the time of a recall that has overtaken the
-    /// reply.
+    /// Directories whose delegation is requested, with the time of any recall that overtook the reply.
     requested: BTreeMap<FileId, Option<Time>>,
     /// Directories that the masters want back, but that have no table, and since when: the answer to the
     /// request was lost, or the directory was removed here.
     recalled_without_table: BTreeMap<FileId, Time>,
 }
 
-/// A delegated directory.
 #[derive(Debug)]
 pub(super) struct Directory {
     /// All names. Those without an inode have to be looked up at the masters.
@@ -55,15 +53,12 @@ pub(super) struct Node {
     /// The parent directory. A delegated directory whose parent is unknown here refers to itself.
     pub directory: FileId,
     pub attr: Attr,
-    /// Whether `attr` is certainly current. Not so for a file that predates the delegation: another client
-    /// may have it open.
+    /// Whether `attr` is certainly current. A file older than the delegation may be open on another client.
     pub is_current: bool,
-    /// Whether `attr` comes from the masters' listing, and only writes by other clients can have changed it
-    /// since.
+    /// Whether `attr` is from the masters' listing, and only other clients' writes can have changed it.
     pub is_as_listed: bool,
 }
 
-/// The result of looking up a name in a table.
 pub(super) enum Entry {
     Found(FileId),
     Absent,
@@ -82,8 +77,7 @@ impl Tables {
         Some(known)
     }
 
-    /// Registers a request for a delegation. Returns `false` if the directory is already held, requested or
-    /// being returned.
+    /// Registers a delegation request. `false` if the directory is held, requested or being returned.
     pub fn begin_request(&mut self, directory: FileId) -> bool {
         let is_free = !self.directories.contains_key(&directory)
             && !self.recalled_without_table.contains_key(&directory)
@@ -265,8 +259,6 @@ impl Tables {
         Some((names, rest.next().is_some()))
     }
 
-    /// The subdirectories of these delegated directories that are small enough to request their delegation in
-    /// advance.
     pub fn directories_below(&self, directories: &[FileId]) -> Vec<FileId> {
         let entries = directories.iter().filter_map(|directory| self.directories.get(directory));
         let inodes = entries.flat_map(|known| known.entries.values().flatten().copied());
@@ -286,7 +278,6 @@ impl Tables {
         }
     }
 
-    /// Adds a new inode.
     pub fn add_entry(&mut self, place: &Place, attr: Attr, time_ns: i64) {
         self.update_counts(place.directory, 1, attr.kind == FileKind::Directory, time_ns);
         let known = self.directories.get_mut(&place.directory).expect("it is delegated");
@@ -339,7 +330,6 @@ impl Tables {
         self.forget_attr(directory);
     }
 
-    /// Records a hard link that was created at the masters.
     pub fn linked(&mut self, inode: FileId) {
         if let Some(node) = self.node_mut(inode) {
             // Zero means unknown: this mount does not learn when the link count returns to 1.
@@ -354,7 +344,6 @@ impl Tables {
     }
 }
 
-/// Whether the masters accept a name.
 fn is_valid_name(name: &[u8]) -> bool {
     Route::of(&entry_path(FileId::ROOT, name)).is_ok_and(|route| route.names == [name])
 }

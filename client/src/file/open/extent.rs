@@ -194,8 +194,7 @@ impl OpenFile {
         Ok(done)
     }
 
-    /// Makes the file end at `at` with a sealed chunk, adding a hole if it is shorter. Returns `false` if the
-    /// file is longer.
+    /// Ends the file at `at` with a sealed chunk, adding a hole if needed. `false` if the file is longer.
     async fn seal_at(&self, state: &mut State, at: u64) -> Result<bool> {
         let deadline = self.client.inner.masters.deadline();
         loop {

@@ -19,18 +19,14 @@ pub(super) struct WriteErrors(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// Number of errors so far.
     count: u64,
     last: Option<Error>,
-    /// Whether the last error was returned to any caller.
     is_delivered: bool,
-    /// The errors that `OpenFile::sync` has already returned.
     returned_by_sync: KnownErrors,
 }
 
 impl WriteErrors {
-    /// Records an error. While an earlier error is undelivered, later errors count as its consequences, and
-    /// are ignored.
+    /// Records an error, unless an earlier error, its likely cause, is still undelivered.
     pub fn add(&self, error: Error) {
         let mut state = self.0.lock().expect("never poisoned");
         if state.last.is_none() || state.is_delivered {
@@ -63,8 +59,7 @@ impl WriteErrors {
         known.0 < self.0.lock().expect("never poisoned").count
     }
 
-    /// The cursor after all delivered errors. A new handle starts here, so that it still gets an undelivered
-    /// error.
+    /// The cursor after all delivered errors. A new handle starts here, and so gets any undelivered error.
     pub fn delivered(&self) -> KnownErrors {
         let state = self.0.lock().expect("never poisoned");
         KnownErrors(state.count - u64::from(state.last.is_some() && !state.is_delivered))

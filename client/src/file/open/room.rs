@@ -12,7 +12,7 @@ use std::ops::Range;
 use std::time::Instant;
 
 impl State {
-    /// Whether a write that ends at this offset needs another chunk, which must exist before data is buffered.
+    /// Whether a write up to offset `end` needs another chunk, which must exist before data is buffered.
     pub(super) fn needs_new_chunk(&self, end: u64) -> bool {
         let Some(layout) = self.layout.as_ref().filter(|_| self.buffer.is_empty()) else { return false };
         end > layout.len() && layout.chunks().last().is_none_or(|last| last.config.sealed.is_some())

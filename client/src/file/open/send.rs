@@ -46,8 +46,7 @@ impl OpenFile {
         Ok(())
     }
 
-    /// Sends the buffered data. An error is also recorded in `failures`, since the data may come from earlier
-    /// calls.
+    /// Sends the buffer. An error also goes into `failures`, since the data may be from earlier calls.
     pub(super) async fn send(&self, state: &mut State) -> Result<()> {
         let data = state.buffer.split().freeze();
         self.client.inner.budget.buffered_bytes.fetch_sub(data.len(), Ordering::Relaxed);

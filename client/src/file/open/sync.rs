@@ -67,8 +67,7 @@ impl OpenFile {
         self.failures.peek(known)
     }
 
-    /// Records an error inherited from the previous worker process. Returns the cursor for handles that have
-    /// already got the error.
+    /// Records an error of the previous worker process. Returns the cursor for handles that have seen it.
     #[doc(hidden)]
     pub fn inherit_error(&self, error: Error) -> KnownErrors {
         self.failures.add(error);
@@ -82,8 +81,7 @@ impl OpenFile {
         self.failures.add(error);
     }
 
-    /// Like `write_through`, and also ensures that clients which open the file afterwards do not use stale
-    /// cached data.
+    /// Like `write_through`, and clients that open the file afterwards do not use stale cached data.
     pub async fn write_visibly(&self, offset: u64, data: &[u8]) -> Result<()> {
         let known = self.known_errors();
         self.write_through(offset, data).await?;
@@ -204,8 +202,7 @@ impl OpenFile {
         if state.written.is_none() {
             return Ok(());
         }
-        // Keep the state locked, so that no other caller sees the file as clean, or misses its mtime, before
-        // the report is made.
+        // Keep the state locked until the report is made, so no caller sees a clean file or an old mtime.
         let (receipt, has_time) = (self.queue_report(state).await?, !state.keeps_mtime);
         let (written, overwrote) = (state.written.take(), std::mem::take(&mut state.overwrote));
         let reported = match (overwrote, has_time) {

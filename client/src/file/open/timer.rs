@@ -13,7 +13,6 @@ use tokio::runtime::Handle;
 const FLUSH_DELAY: Duration = Duration::from_secs(5);
 /// Pause before the timer revisits a file whose flush or report is incomplete.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// Interval at which the task looks for files that are due.
 const TICK: Duration = Duration::from_millis(500);
 
 /// When a file's flush is due, and a counter that makes the key unique.
@@ -36,13 +35,11 @@ impl Timer {
         self.0.lock().expect("never poisoned")
     }
 
-    /// Cancels the scheduled flush of a file.
     pub(super) fn remove(&self, due: FlushKey) {
         self.files().due.remove(&due);
     }
 
-    /// Flushes the files that are due by this time, each in its own task, since a flush can wait for
-    /// unresponsive servers.
+    /// Flushes the files that are due, each in its own task, since a flush can hang on a dead server.
     fn send(&self, by: Instant) {
         let due = {
             let mut files = self.files();

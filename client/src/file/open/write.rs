@@ -54,8 +54,7 @@ impl OpenFile {
         if data.len() == room { Gathered::Full } else { Gathered::Taken }
     }
 
-    /// Starts to send the buffered data, waiting only for the limits on data in flight. `sync` also returns
-    /// any error.
+    /// Starts to send the buffer, waiting only for the in-flight limits. `sync` also returns any error.
     #[doc(hidden)]
     pub async fn send_gathered(&self) -> Result<()> {
         let mut state = self.state.lock().await;
@@ -74,7 +73,7 @@ impl OpenFile {
         if !state.buffer.is_empty() && offset != state.buffer_end() {
             self.send(&mut state).await?;
         }
-        // Allocate first: a write that finds no space must leave the old data and its object metadata intact.
+        // Allocate first: a write without space must leave the data and object metadata intact.
         if state.buffer.is_empty() {
             self.allocate_chunks(&mut state, offset..offset.saturating_add(data.len() as u64)).await?;
         }
@@ -92,8 +91,7 @@ impl OpenFile {
                 (state.buffer_offset, state.buffer_cancel) = (at, cancel.clone());
                 state.buffer.reserve(data.len().clamp(64 * 1024, WRITE_BYTES_MAX));
             }
-            // Writes end at multiples of their maximum size, as those of a stream do. So each lies in one
-            // chunk.
+            // Align writes to their maximum size, as `FileWriter` does, so that each lies in one chunk.
             let room = (WRITE_BYTES_MAX as u64 - state.buffer_offset % WRITE_BYTES_MAX as u64) as usize
                 - state.buffer.len();
             let (now, later) = data.split_at(data.len().min(room));
@@ -108,7 +106,7 @@ impl OpenFile {
         Ok(())
     }
 
-    /// Writes at an offset. All replicas have the data when this returns. Other tasks can use the file meanwhile.
+    /// Writes at an offset, and waits until all replicas have the data, without blocking other tasks.
     pub async fn write_through(&self, offset: u64, data: &[u8]) -> Result<()> {
         let known = self.known_errors();
         self.write(offset, data).await?;
@@ -142,8 +140,7 @@ impl OpenFile {
         let time_before = (state.written, state.keeps_mtime);
         self.mark_written(&mut state);
         let deadline = self.client.inner.masters.deadline();
-        // A cached layout with an open last chunk needs no refresh: if that chunk is no longer the last, it
-        // refuses the record.
+        // An open last chunk needs no refresh: if it is no longer the last, it refuses the record.
         state.layout.take_if(|layout| layout.chunks().last().is_none_or(|last| last.config.sealed.is_some()));
         let (appender, offset) = loop {
             let mut appender = match state.appender.take() {
