@@ -20,7 +20,7 @@ use common::wire::client_master::{MasterReply, MasterRequest};
 use common::wire::{ChunkConfig, StoreInfo};
 use common::{ChunkHandle, Code, Refusal, StoreId};
 use common_net::{Conn, Frame, NetError, Patience, Payload, Progress};
-use connections::{Conns, TrafficClass, is_far};
+use connections::{Class, Conns, is_far};
 use direct_read::LocalStores;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -139,7 +139,7 @@ impl ChunkIo {
         unpack!(self.masters.ask(MasterRequest::Config { handle, snapshot: 0 }).await?, Config, "config")
     }
 
-    pub async fn conn(&self, store: StoreId, class: TrafficClass) -> std::result::Result<Conn, NetError> {
+    pub async fn conn(&self, store: StoreId, class: Class) -> std::result::Result<Conn, NetError> {
         if self.conns.may_have_moved(store, class) {
             // Without an answer of the masters, the known address is tried.
             self.masters.within(ADDRESS_LOOKUP_TIMEOUT, self.stores()).boxed().await;
@@ -233,7 +233,7 @@ impl ChunkIo {
         payload: Payload,
         limit: Duration,
     ) -> Attempt<ClientChunkReply> {
-        let conn = self.conn(store, TrafficClass::Control).await?;
+        let conn = self.conn(store, Class::Control).await?;
         let answer = self.send_to_store(&conn, config, store, request, payload, None).await?;
         Ok(conn.answer(answer, limit).await?.0)
     }

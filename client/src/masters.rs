@@ -190,7 +190,7 @@ impl Masters {
 
     /// Collects the pages of a list. `request` asks for what follows the last item so far. `page` returns the items
     /// of a reply, and whether more may follow.
-    pub async fn fetch_all_pages<T>(
+    pub async fn all_pages<T>(
         self: &Arc<Self>,
         request: impl Fn(Option<&T>) -> MasterRequest,
         page: impl Fn(MasterReply) -> Result<(Vec<T>, bool)>,

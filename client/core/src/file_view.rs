@@ -101,7 +101,7 @@ enum LengthOrder {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum CachedAttributes {
+enum CachedAttrs {
     Nothing,
     /// The length, with the modification and change time.
     One(u64, (i64, i64)),
@@ -124,7 +124,7 @@ pub struct FileView {
     truncations: u64,
     /// Whether a notification that stores the last byte in the page cache is in flight.
     is_storing_byte: bool,
-    cached: CachedAttributes,
+    cached: CachedAttrs,
     pages: Pages,
     overwrites: Overwrites,
     rights: KernelPermissions,
@@ -147,7 +147,7 @@ impl FileView {
             kernel_length_min: length,
             truncations: 0,
             is_storing_byte: false,
-            cached: CachedAttributes::Nothing,
+            cached: CachedAttrs::Nothing,
             pages: Pages::default(),
             overwrites: Overwrites::default(),
             rights: KernelPermissions::default(),
@@ -166,7 +166,7 @@ impl FileView {
         let mut view = FileView {
             measured: now..now,
             kernel_length_min: 0,
-            cached: CachedAttributes::Ambiguous,
+            cached: CachedAttrs::Ambiguous,
             ..FileView::new(length)
         };
         if has_pages {
@@ -213,12 +213,9 @@ impl FileView {
         let length = if uses_measured { found.length } else { self.visible_length };
         let may_keep = order == LengthOrder::Current && found.age != Age::Unknown && !self.is_behind();
         if may_keep {
-            let replied = CachedAttributes::One(length, found.times);
-            self.cached = if [CachedAttributes::Nothing, replied].contains(&self.cached) {
-                replied
-            } else {
-                CachedAttributes::Ambiguous
-            };
+            let replied = CachedAttrs::One(length, found.times);
+            let agrees = [CachedAttrs::Nothing, replied].contains(&self.cached);
+            self.cached = if agrees { replied } else { CachedAttrs::Ambiguous };
         }
         Answer { length, may_keep }
     }
@@ -260,8 +257,9 @@ impl FileView {
 
     fn set_length(&mut self, length: u64) {
         self.truncations += u64::from(length < self.length);
-        (self.length, self.visible_length, self.kernel_length_min) =
-            (length, self.visible_length.min(length), self.kernel_length_min.min(length));
+        self.length = length;
+        self.visible_length = self.visible_length.min(length);
+        self.kernel_length_min = self.kernel_length_min.min(length);
         if self.visible_length < length && (!self.is_open() || Mutant::LengthBeforeDrop.on()) {
             self.visible_length = length;
             self.pages.set_version(None);
@@ -276,7 +274,7 @@ impl FileView {
         self.overwrites.forget_reads();
         self.truncations += 1;
         (self.length, self.visible_length, self.kernel_length_min) = (length, length, length);
-        (self.measured, self.cached) = (began..now, CachedAttributes::Nothing);
+        (self.measured, self.cached) = (began..now, CachedAttrs::Nothing);
     }
 
     // --- handles -----------------------------------------------------------------------------------
@@ -349,9 +347,9 @@ impl FileView {
             self.writes_end = 0;
         }
         if let Some(end) = end.map(|end| end.min(self.length)) {
-            (self.visible_length, self.kernel_length_min) =
-                (self.visible_length.max(end), self.kernel_length_min.max(end));
-            self.cached = CachedAttributes::Nothing;
+            self.visible_length = self.visible_length.max(end);
+            self.kernel_length_min = self.kernel_length_min.max(end);
+            self.cached = CachedAttrs::Nothing;
         }
     }
 }

@@ -11,7 +11,7 @@ pub struct InFlightLimit {
     max_if_slow: usize,
     /// A request faster than this is bound by disks, which serve many requests in parallel, and not by a
     /// shared link. The limit may then grow to `max_if_fast`.
-    fast_below_ms: u64,
+    fast_ms: u64,
     max_if_fast: usize,
     /// Latency of the fastest request so far, taken as the latency without queueing.
     quickest_ms: u64,
@@ -24,7 +24,7 @@ impl InFlightLimit {
             limit: 2,
             min: 2,
             max_if_slow: 6,
-            fast_below_ms: 50,
+            fast_ms: 50,
             max_if_fast: 12,
             quickest_ms: u64::MAX,
         }
@@ -32,14 +32,7 @@ impl InFlightLimit {
 
     /// For reads of at most 256 KiB (`PIECE_BYTES_MAX`).
     pub fn of_reads() -> InFlightLimit {
-        InFlightLimit {
-            limit: 4,
-            min: 4,
-            max_if_slow: 4,
-            fast_below_ms: 12,
-            max_if_fast: 8,
-            quickest_ms: u64::MAX,
-        }
+        InFlightLimit { limit: 4, min: 4, max_if_slow: 4, fast_ms: 12, max_if_fast: 8, quickest_ms: u64::MAX }
     }
 
     pub fn is_full(&self, in_flight: usize) -> bool {
@@ -48,7 +41,7 @@ impl InFlightLimit {
 
     pub fn record_latency(&mut self, ms: u64) {
         self.quickest_ms = self.quickest_ms.min(ms);
-        if ms < self.fast_below_ms {
+        if ms < self.fast_ms {
             self.limit = (self.limit + 1).min(self.max_if_fast);
             return;
         }

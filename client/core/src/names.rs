@@ -321,7 +321,7 @@ impl Names {
 
     /// The kernel's entries to invalidate before other clients may change a directory.
     pub fn directory_invalidation(&self, now: Time, directory: FileId) -> KernelInvalidation {
-        let mut drop = self.kernel_entries.invalidation(now, 0, vec![], vec![]);
+        let mut drop = self.kernel_entries.invalidation(now, vec![], vec![]);
         self.kernel_entries.add_directory(&mut drop, directory);
         drop
     }
@@ -440,7 +440,7 @@ impl Names {
             // The change could still be applied much later, and this lease would get no invalidation for it.
             self.tables.forget_names();
             self.is_lease_abandoned = true;
-            return self.kernel_entries.invalidation(now, 0, own.names, own.inodes);
+            return self.kernel_entries.invalidation(now, own.names, own.inodes);
         };
         if changed.is_none() {
             self.tables.forget_names();
@@ -470,7 +470,7 @@ impl Names {
         }
         // Attributes cached under the new name can stay: the masters invalidate them on a change.
         inodes.retain(|inode| own.names.is_empty() || self.tables.node(now, self.attempt, *inode).is_none());
-        self.kernel_entries.invalidation(now, 0, vec![], inodes)
+        self.kernel_entries.invalidation(now, vec![], inodes)
     }
 
     /// Records a rename in the kernel, which carries the entry's timeout over to the new name. Returns
@@ -478,11 +478,8 @@ impl Names {
     pub fn on_renamed(&mut self, now: Time, from: &NameIn, to: &NameIn) -> bool {
         let Some(until) = self.kernel_entries.until(now, from) else { return false };
         // If two names were exchanged, this is called for each.
-        self.kernel_entries.add_name(
-            now,
-            to.clone(),
-            until.max(self.kernel_entries.until(now, to).unwrap_or(until)),
-        );
+        let until = until.max(self.kernel_entries.until(now, to).unwrap_or(until));
+        self.kernel_entries.add_name(now, to.clone(), until);
         self.tables.look_up(now, self.attempt, to.0, &to.1) == NameLookup::Unknown
     }
 
@@ -653,11 +650,11 @@ impl Names {
         if !Mutant::ConfirmBeforeKernel.on() {
             self.unfinished.insert(drop.number);
         }
-        let mut kernel = self.kernel_entries.invalidation_with_expired(now, drop.number, names, inodes);
+        let mut kernel = self.kernel_entries.remote_invalidation(now, names, inodes);
         if drop.is_all {
             self.kernel_entries.add_directory(&mut kernel, *directory);
         }
-        Some(KernelInvalidation { lease: self.lease, ..kernel })
+        Some(KernelInvalidation { number: drop.number, lease: self.lease, ..kernel })
     }
 
     /// Records that the kernel has applied an invalidation. The next poll acknowledges it to the masters.

@@ -75,7 +75,7 @@ impl Client {
             MasterReply::Access(AccessReply::Members { items, more }) => Ok((items, more)),
             _ => Err(Error::Unexpected("members")),
         };
-        self.inner.masters.fetch_all_pages(request, page).await
+        self.inner.masters.all_pages(request, page).await
     }
 
     /// For administrators: the clients that cannot destroy snapshots or the trash.

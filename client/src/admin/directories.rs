@@ -30,10 +30,8 @@ impl Client {
     pub async fn quotas(&self) -> Result<Vec<QuotaItem>> {
         let after = |last: Option<&QuotaItem>| last.map_or(FileId(0), |item| item.directory);
         let request = |last: Option<&_>| MasterRequest::Quotas { after: after(last), limit: LIST_PAGE_MAX };
-        let all = self
-            .inner
-            .masters
-            .fetch_all_pages(request, |reply| Ok((unpack!(reply, Quotas, "quotas")?, true)));
+        let all =
+            self.inner.masters.all_pages(request, |reply| Ok((unpack!(reply, Quotas, "quotas")?, true)));
         let why = "the leading master is of an earlier build, which cannot list quotas: name a directory, or \
                    upgrade the masters";
         let mut all = if_supported(all.await)?.ok_or_else(|| needs_upgrade(why))?;
@@ -114,7 +112,7 @@ impl Client {
         let request =
             |last: Option<&_>| MasterRequest::Snapshots { after: after(last), limit: LIST_PAGE_MAX };
         let page = |reply| Ok((unpack!(reply, Snapshots, "snapshots")?, true));
-        self.inner.masters.fetch_all_pages(request, page).await
+        self.inner.masters.all_pages(request, page).await
     }
 
     /// Deletes a snapshot, and the data that only this one needed.

@@ -23,7 +23,7 @@ impl Client {
             MasterReply::Access(AccessReply::S3Keys { items, more }) => Ok((items, more)),
             _ => Err(Error::Unexpected("fetch S3 keys")),
         };
-        if_supported(self.inner.masters.fetch_all_pages(request, page).await)?
+        if_supported(self.inner.masters.all_pages(request, page).await)?
             .ok_or_else(|| needs_upgrade(NO_S3_KEYS))
     }
 

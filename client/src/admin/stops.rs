@@ -18,10 +18,8 @@ impl Client {
                 (None, Principal::Server(server)) => self.plan_stop_with_old_masters(server, wish).await?,
                 (None, _) => return Err(needs_upgrade("the masters are of an earlier build: upgrade them")),
             };
-        Ok(verdicts
-            .into_iter()
-            .find(|verdict| verdict.who == who)
-            .ok_or(Refusal::new(Code::NoSuchStore, who))?)
+        let verdict = verdicts.into_iter().find(|verdict| verdict.who == who);
+        Ok(verdict.ok_or(Refusal::new(Code::NoSuchStore, who))?)
     }
 
     /// The verdicts on the masters and chunkservers that are in maintenance.

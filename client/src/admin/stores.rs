@@ -27,7 +27,7 @@ impl Client {
             limit: LIST_PAGE_MAX,
         };
         let page = |reply| Ok((unpack!(reply, StoreDetails, "details of stores")?, true));
-        self.inner.masters.fetch_all_pages(request, page).await
+        self.inner.masters.all_pages(request, page).await
     }
 
     /// Removes a store that will never return from the list of stores. No chunk may name it.

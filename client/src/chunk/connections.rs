@@ -14,7 +14,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The purpose of a connection. Small messages do not wait behind data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum TrafficClass {
+pub(crate) enum Class {
     Control,
     Bulk,
 }
@@ -60,7 +60,7 @@ struct Unresponsive {
 
 pub(crate) struct Conns {
     table: Mutex<HashMap<StoreId, KnownStore>>,
-    slots: Mutex<HashMap<(StoreId, TrafficClass), Slot>>,
+    slots: Mutex<HashMap<(StoreId, Class), Slot>>,
     silent: Arc<Mutex<HashMap<StoreId, Unresponsive>>>,
     suspects: Mutex<HashMap<StoreId, Instant>>,
     /// When the masters were last asked for the address of a store whose connection had broken.
@@ -153,28 +153,28 @@ impl Conns {
     }
 
     /// Looks at the connection to a store, unless there is none, or a request is about to use or replace it.
-    fn peek<T>(&self, store: StoreId, class: TrafficClass, look: impl FnOnce(&Conn) -> T) -> Option<T> {
+    fn peek<T>(&self, store: StoreId, class: Class, look: impl FnOnce(&Conn) -> T) -> Option<T> {
         let slot = self.slots.lock().expect("never poisoned").get(&(store, class)).cloned()?;
         slot.try_lock().ok()?.as_ref().map(look)
     }
 
     /// Number of unanswered requests on the connection to a store.
-    pub fn waiting(&self, store: StoreId, class: TrafficClass) -> usize {
+    pub fn waiting(&self, store: StoreId, class: Class) -> usize {
         self.peek(store, class, Conn::waiting).unwrap_or(0)
     }
 
     /// Whether requests have waited for a store for this time without the arrival of any data.
-    pub fn is_late(&self, store: StoreId, class: TrafficClass, after: Duration) -> bool {
+    pub fn is_late(&self, store: StoreId, class: Class, after: Duration) -> bool {
         let is_late = |conn: &Conn| conn.silent_for() > conn.round_trip().for_transfer(after);
         self.peek(store, class, is_late) == Some(true)
     }
 
-    pub fn has_received(&self, store: StoreId, class: TrafficClass, within: Duration) -> bool {
+    pub fn has_received(&self, store: StoreId, class: Class, within: Duration) -> bool {
         self.peek(store, class, |conn| conn.receive_progress().quiet() < within) == Some(true)
     }
 
     /// Whether to refresh a store's address: its connection broke, and there was no recent refresh.
-    pub fn may_have_moved(&self, store: StoreId, class: TrafficClass) -> bool {
+    pub fn may_have_moved(&self, store: StoreId, class: Class) -> bool {
         if self.peek(store, class, Conn::is_closed) != Some(true) {
             return false;
         }
@@ -187,12 +187,7 @@ impl Conns {
     }
 
     /// The connection to a store. It is created if there is none.
-    pub async fn get(
-        &self,
-        cluster: ClusterId,
-        store: StoreId,
-        class: TrafficClass,
-    ) -> Result<Conn, NetError> {
+    pub async fn get(&self, cluster: ClusterId, store: StoreId, class: Class) -> Result<Conn, NetError> {
         let slot = self.slots.lock().expect("never poisoned").entry((store, class)).or_default().clone();
         let mut conn = slot.lock().await;
         let known = self.table.lock().expect("never poisoned").get(&store).cloned();
@@ -230,18 +225,12 @@ impl Conns {
             }
             // The store is unresponsive only if both connections are quiet: one may be saturating the link.
             Err(NetError::Timeout { .. })
-                if ![TrafficClass::Control, TrafficClass::Bulk]
-                    .iter()
-                    .any(|c| self.has_received(store, *c, lately)) =>
+                if ![Class::Control, Class::Bulk].iter().any(|c| self.has_received(store, *c, lately)) =>
             {
                 let now = Instant::now();
-                let silence = Unresponsive {
-                    addr,
-                    since: now,
-                    last_attempt: now,
-                    is_reconnecting: false,
-                    pause: RECONNECT_PAUSE_MIN,
-                };
+                let pause = RECONNECT_PAUSE_MIN;
+                let silence =
+                    Unresponsive { addr, since: now, last_attempt: now, is_reconnecting: false, pause };
                 self.silent.lock().expect("never poisoned").insert(store, silence);
             }
             _ => {}
@@ -280,13 +269,8 @@ impl Conns {
         }
         let who = Introduction { cluster, ..self.introduction.clone() };
         let (silent, distances) = (self.silent.clone(), self.distances.clone());
-        let slot = self
-            .slots
-            .lock()
-            .expect("never poisoned")
-            .entry((store, TrafficClass::Control))
-            .or_default()
-            .clone();
+        let slot =
+            self.slots.lock().expect("never poisoned").entry((store, Class::Control)).or_default().clone();
         tokio::spawn(async move {
             let dialled =
                 Conn::dial_measuring(&addr, &who, Expected::Server(server), CONNECT_TIMEOUT, &distances)
@@ -359,8 +343,7 @@ mod tests {
         // The kernel accepts connections for a process that hangs.
         let (hangs, addr) = listen().await;
         conns.set_table(&store_at(addr));
-        let all =
-            (0..50).map(|n| conns.get(CLUSTER, STORE, [TrafficClass::Control, TrafficClass::Bulk][n % 2]));
+        let all = (0..50).map(|n| conns.get(CLUSTER, STORE, [Class::Control, Class::Bulk][n % 2]));
         let all = futures::future::join_all(all).await;
         assert!(all.iter().all(|conn| matches!(conn, Err(NetError::Timeout { .. }))));
         // Each attempt to connect has waited for the time limit, and is still in the listener's queue.
@@ -372,7 +355,7 @@ mod tests {
 
         // The store resumes at the same address.
         tokio::spawn(serve(hangs, CLUSTER, Arc::new(Hangs)));
-        while conns.get(CLUSTER, STORE, TrafficClass::Control).await.is_err() {
+        while conns.get(CLUSTER, STORE, Class::Control).await.is_err() {
             conns.reconnect_soon(CLUSTER, STORE);
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
@@ -381,11 +364,11 @@ mod tests {
         // The store returns with another address.
         let (gone, addr) = listen().await;
         conns.set_table(&store_at(addr));
-        conns.get(CLUSTER, STORE, TrafficClass::Control).await.map(drop).unwrap_err();
+        conns.get(CLUSTER, STORE, Class::Control).await.map(drop).unwrap_err();
         let (new, addr) = listen().await;
         tokio::spawn(serve(new, CLUSTER, Arc::new(Hangs)));
         conns.set_table(&store_at(addr));
-        let conn = conns.get(CLUSTER, STORE, TrafficClass::Control).await.unwrap();
+        let conn = conns.get(CLUSTER, STORE, Class::Control).await.unwrap();
         assert_eq!(conn.addr(), addr.to_string());
         drop(gone);
     }
@@ -395,7 +378,7 @@ mod tests {
     async fn a_store_that_was_needed_often_is_used_soon_after_its_return() {
         let (conns, (hangs, addr)) = (conns(), listen().await);
         conns.set_table(&store_at(addr));
-        conns.get(CLUSTER, STORE, TrafficClass::Control).await.map(drop).unwrap_err();
+        conns.get(CLUSTER, STORE, Class::Control).await.map(drop).unwrap_err();
         let is_reconnecting = || conns.silent.lock().unwrap()[&STORE].is_reconnecting;
         for _ in 0..4 {
             tokio::time::sleep(URGENT_RECONNECT_PAUSE).await;
@@ -419,16 +402,16 @@ mod tests {
         server
             .spawn(async { serve(TcpListener::from_std(listener).unwrap(), CLUSTER, Arc::new(Hangs)).await });
         conns.set_table(&store_at(addr));
-        let conn = conns.get(CLUSTER, STORE, TrafficClass::Control).await.unwrap();
-        assert!(!conns.may_have_moved(STORE, TrafficClass::Control));
+        let conn = conns.get(CLUSTER, STORE, Class::Control).await.unwrap();
+        assert!(!conns.may_have_moved(STORE, Class::Control));
         server.shutdown_background();
         while !conn.is_closed() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        let asks = (0..10).filter(|_| conns.may_have_moved(STORE, TrafficClass::Control)).count();
+        let asks = (0..10).filter(|_| conns.may_have_moved(STORE, Class::Control)).count();
         assert_eq!(asks, 1);
         tokio::time::sleep(LOOK_UP_EVERY).await;
-        assert!(conns.may_have_moved(STORE, TrafficClass::Control));
+        assert!(conns.may_have_moved(STORE, Class::Control));
     }
 
     /// A store that answers only when it is told to.
@@ -456,7 +439,7 @@ mod tests {
         let answers = Arc::new(Notify::new());
         let server = tokio::spawn(serve(accepts, CLUSTER, Arc::new(Busy(answers.clone()))));
         conns.set_table(&store_at(addr));
-        let first = conns.get(CLUSTER, STORE, TrafficClass::Control).await.unwrap();
+        let first = conns.get(CLUSTER, STORE, Class::Control).await.unwrap();
         // From now on, new connections get no answer.
         server.abort();
         server.await.unwrap_err();
@@ -467,7 +450,7 @@ mod tests {
         }
         // The store's task runs only when the client has begun to connect again.
         answers.notify_one();
-        assert!(conns.get(CLUSTER, STORE, TrafficClass::Control).await.unwrap().is(&first));
+        assert!(conns.get(CLUSTER, STORE, Class::Control).await.unwrap().is(&first));
         assert!(!conns.is_suspect(CLUSTER, STORE));
     }
 
@@ -476,17 +459,14 @@ mod tests {
         let (conns, (listener, addr)) = (conns(), listen().await);
         tokio::spawn(serve(listener, CLUSTER, Arc::new(Hangs)));
         conns.set_table(&store_at(addr));
-        let first = conns.get(CLUSTER, STORE, TrafficClass::Control).await.unwrap();
+        let first = conns.get(CLUSTER, STORE, Class::Control).await.unwrap();
         tokio::time::sleep(SILENT_AFTER).await;
-        assert!(
-            conns.get(CLUSTER, STORE, TrafficClass::Control).await.unwrap().is(&first),
-            "nothing was asked"
-        );
+        assert!(conns.get(CLUSTER, STORE, Class::Control).await.unwrap().is(&first), "nothing was asked");
         let _answer =
             first.send(&ClientChunk::Stat { handle: common::ChunkHandle(7) }, 0, vec![]).await.unwrap();
         while !is_silent(&first) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        assert!(!conns.get(CLUSTER, STORE, TrafficClass::Control).await.unwrap().is(&first));
+        assert!(!conns.get(CLUSTER, STORE, Class::Control).await.unwrap().is(&first));
     }
 }

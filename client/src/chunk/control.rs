@@ -1,7 +1,7 @@
 //! Control requests for a chunk, which carry no data: stat, seal, notice of a truncation, and fork.
 
 use super::{Attempt, ChunkIo, FailedAttempt};
-use crate::chunk::connections::TrafficClass;
+use crate::chunk::connections::Class;
 use crate::chunk::write::WRITE_TIMEOUT;
 use crate::support::backoff::Backoff;
 use crate::{Error, Result};
@@ -177,7 +177,7 @@ impl ChunkIo {
     /// Forks a chunk on its replicas, and returns the length of the fork.
     pub async fn fork(&self, of: &ChunkConfig, to: ChunkConfig) -> std::result::Result<u64, ForkFailure> {
         let net = |e: common_net::NetError| ForkFailure::Impossible(e.to_string());
-        let conn = self.conn(of.primary, TrafficClass::Control).await.map_err(net)?;
+        let conn = self.conn(of.primary, Class::Control).await.map_err(net)?;
         let msg = ClientChunk::Fork { handle: of.handle, to };
         match conn.call(&msg, of.epoch.0, vec![], FORK_TIMEOUT).await.map_err(net)?.0 {
             ClientChunkReply::Forked { length } => Ok(length),

@@ -114,6 +114,7 @@ enum LocateState {
     BackingOff(Instant, Duration),
 }
 
+/// The result of a read directly from the disk of a store on this host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LocalRead {
     /// This many bytes were read.
@@ -205,10 +206,9 @@ impl LocalStore {
         liveness_socket.set_nonblocking(true)?;
         let (_stop_watcher, dropped) = oneshot::channel();
         let segments = RwLock::default();
-        Ok((
-            LocalStore { id, cluster, ticket, validity_table, liveness_socket, segments, _stop_watcher },
-            dropped,
-        ))
+        let store =
+            LocalStore { id, cluster, ticket, validity_table, liveness_socket, segments, _stop_watcher };
+        Ok((store, dropped))
     }
 
     fn is_alive(&self) -> bool {

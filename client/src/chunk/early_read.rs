@@ -2,7 +2,7 @@
 //! need not wait for a server twice.
 
 use super::ChunkIo;
-use crate::chunk::connections::{TrafficClass, is_far};
+use crate::chunk::connections::{Class, is_far};
 use crate::chunk::control::{ReplicaView, parse_stat_reply};
 use crate::chunk::read::verified;
 use bytes::Bytes;
@@ -42,12 +42,11 @@ impl ChunkIo {
     ) -> BoxFuture<'a, Option<(ReplicaView, EarlyRead)>> {
         Box::pin(async move {
             let (store, handle, began) = (config.primary, config.handle, Instant::now());
-            if self.conns.waiting(store, TrafficClass::Bulk) > QUEUE_DEPTH_MAX {
+            if self.conns.waiting(store, Class::Bulk) > QUEUE_DEPTH_MAX {
                 return None;
             }
             // Skip distant stores: the data would be stale on arrival, and be requested again.
-            let conn =
-                self.conn(store, TrafficClass::Bulk).await.ok().filter(|conn| !is_far(conn.round_trip()))?;
+            let conn = self.conn(store, Class::Bulk).await.ok().filter(|conn| !is_far(conn.round_trip()))?;
             let send = async |msg| self.send_to_store(&conn, config, store, msg, vec![], None).await.ok();
             let asked = send(ClientChunk::Stat { handle }).await?;
             let read = send(ClientChunk::Read { handle, offset: 0, len, stale: false }).await?;

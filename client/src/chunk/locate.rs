@@ -2,7 +2,7 @@
 //! `direct_read` remembers the answers and reads the files.
 
 use super::ChunkIo;
-use crate::chunk::connections::TrafficClass;
+use crate::chunk::connections::Class;
 use crate::chunk::control::STAT_TIMEOUT;
 use crate::chunk::direct_read::{LocalRead, LocatedRange, Uncached};
 use bytes::Bytes;
@@ -138,7 +138,7 @@ impl ChunkIo {
                 false => local.first_local_store(cluster, &order).map(|store| (store.id, Some(store))),
             };
             let (id, store) = tokio::task::spawn_blocking(search).await.ok()??;
-            let conn = self.conn(id, TrafficClass::Control).await.ok()?;
+            let conn = self.conn(id, Class::Control).await.ok()?;
             if is_secured && !conn.is_near() {
                 // The store is remote, so some other process listens under its local socket name.
                 self.local.mark_remote(id);

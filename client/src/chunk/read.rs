@@ -2,7 +2,7 @@
 //! answers first. All data is verified.
 
 use super::ChunkIo;
-use crate::chunk::connections::{TrafficClass, is_far};
+use crate::chunk::connections::{Class, is_far};
 use crate::support::backoff::Backoff;
 use crate::{Error, Result};
 use bytes::Bytes;
@@ -171,7 +171,7 @@ impl ChunkIo {
     }
 
     fn remote_order(&self, config: &ChunkConfig, offset: u64, len: u32, tries: usize) -> Vec<StoreId> {
-        let is_late = |store| self.conns.is_late(store, TrafficClass::Bulk, self.hedge_after(config));
+        let is_late = |store| self.conns.is_late(store, Class::Bulk, self.hedge_after(config));
         if let Some(order) = strip_choice::order(config, offset, len, tries, is_late) {
             return order;
         }
@@ -180,7 +180,7 @@ impl ChunkIo {
         let (conns, rack) = (&self.conns, &self.config.rack);
         let near = |store: &StoreId| conns.rack(*store).as_ref() == Some(rack);
         let as_near = order.iter().take_while(|store| rack.is_empty() || near(store) == near(&order[0]));
-        let waiting: Vec<usize> = as_near.map(|store| conns.waiting(*store, TrafficClass::Bulk)).collect();
+        let waiting: Vec<usize> = as_near.map(|store| conns.waiting(*store, Class::Bulk)).collect();
         if let Some(passed) = order.get_mut(..=preferred_index(&waiting)) {
             passed.rotate_right(1);
         }
@@ -224,7 +224,7 @@ impl ChunkIo {
                     let quiet = round_trip.for_transfer(hedge_after);
                     let early = quiet.saturating_sub(asked_at.elapsed());
                     wait = if early.is_zero() { hedge_after } else { early };
-                    let comes = |store: &StoreId| self.conns.has_received(*store, TrafficClass::Bulk, quiet);
+                    let comes = |store: &StoreId| self.conns.has_received(*store, Class::Bulk, quiet);
                     let may_be_slow =
                         is_far(round_trip) || len > LARGE_READ_BYTES && began.elapsed() < SLOW_READ;
                     if !early.is_zero() || may_be_slow && asked.is_some_and(comes) {
@@ -266,7 +266,7 @@ impl ChunkIo {
         len: u32,
     ) -> std::result::Result<Vec<Bytes>, ReadFailure> {
         let failed = |error: NetError| ReadFailure::new(error);
-        let conn = self.conn(store, TrafficClass::Bulk).await.map_err(failed)?;
+        let conn = self.conn(store, Class::Bulk).await.map_err(failed)?;
         let answer = self.send_to_store(&conn, config, store, msg, vec![], None).await.map_err(failed)?;
         let answer =
             conn.answer_patiently(answer, self.timeouts_for(&conn, READ_TIMEOUTS), conn.receive_progress());

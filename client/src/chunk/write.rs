@@ -1,7 +1,7 @@
 //! Writes to a chunk exactly once: sends the data along a chain of stores, and has the primary commit it.
 
 use super::{Attempt, ChunkIo, FailedAttempt};
-use crate::chunk::connections::TrafficClass;
+use crate::chunk::connections::Class;
 use crate::support::backoff::Backoff;
 use crate::support::boot_time::boot_time;
 use crate::support::in_flight::OpenRequest;
@@ -168,7 +168,7 @@ impl ChunkIo {
                     return Ok(if may_be_done { unknown(refusal.to_string()) } else { Err(refusal.into()) });
                 }
                 // Nothing is sent until the primary is reached, however long that takes.
-                self.conn(config.primary, TrafficClass::Control).await?;
+                self.conn(config.primary, Class::Control).await?;
                 if !attempts.begin(boot_time()) {
                     return Ok(unknown("the chunk may not remember it any more".into()));
                 }
@@ -284,7 +284,7 @@ impl ChunkIo {
             // the primary, the masters must learn of it.
             if chain[0] == config.primary { e.into() } else { again(e.to_string()) }
         };
-        let conn = self.conn(chain[0], TrafficClass::Bulk).await.map_err(first_is_away)?;
+        let conn = self.conn(chain[0], Class::Bulk).await.map_err(first_is_away)?;
         let (passed, patience) = (self.conns.chain(chain), self.timeouts_for(&conn, patience));
         let mut answers = vec![];
         for (index, at) in (0..data.len()).step_by(PIECE_BYTES_MAX).enumerate() {

@@ -104,13 +104,8 @@ impl Appender {
                 self.has_object_metadata = false;
                 continue;
             }
-            let done = self
-                .client
-                .inner
-                .io
-                .write_cancellable(&self.cancel, &mut chunk.config, None, data.clone())
-                .await;
-            match done {
+            let io = &self.client.inner.io;
+            match io.write_cancellable(&self.cancel, &mut chunk.config, None, data.clone()).await {
                 Ok(within) => {
                     let offset = chunk.start + within;
                     self.used_bytes = within + data.len() as u64;

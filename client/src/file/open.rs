@@ -167,21 +167,16 @@ impl OpenFile {
     /// `BeginWrite`.
     #[doc(hidden)]
     pub fn resumed(client: &Client, file: FileId, chunk_bytes: u64, may_be_described: bool) -> OpenFile {
-        OpenFile::with(
-            client,
-            file,
-            State { had_object_metadata: may_be_described, ..State::new(chunk_bytes) },
-        )
+        let state = State { had_object_metadata: may_be_described, ..State::new(chunk_bytes) };
+        OpenFile::with(client, file, state)
     }
 
     fn opened(client: &Client, seen: &ExactStat, made: Option<Instant>) -> OpenFile {
-        let (layout, had_object_metadata) =
-            (seen.layout.clone().map(Arc::new), has_object_metadata(&seen.attr));
         let state = State {
-            layout,
+            layout: seen.layout.clone().map(Arc::new),
             times: seen.version(),
             made,
-            had_object_metadata,
+            had_object_metadata: has_object_metadata(&seen.attr),
             ..State::new(seen.attr.chunk_bytes)
         };
         OpenFile::with(client, seen.attr.file, state)

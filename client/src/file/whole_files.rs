@@ -31,7 +31,7 @@ impl Client {
     #[doc(hidden)]
     pub async fn read_sealed(&self, known: CachedStat) -> Option<bytes::Bytes> {
         let chunk = known.chunk.filter(|chunk| known.attr.count == 1 && chunk.config.sealed.is_some())?;
-        let layout = std::sync::Arc::new(client_core::Layout::new(vec![chunk], 0));
+        let layout = Arc::new(Layout::new(vec![chunk], 0));
         let parts = self.inner.io.read_spans(&layout, 0, known.attr.length).await.ok()?;
         // Copy the parts, which would otherwise pin the connection's receive buffers.
         Some(parts.concat().into())

@@ -54,11 +54,8 @@ pub(super) async fn report_periodically(weak: Weak<Masters>) {
             |new: Counts| new.store_requests + new.bytes() > 0 || is_unknown && new.master_requests > 0;
         let Some(reply) = masters.report(is_due).await else { continue };
         described = Some(Instant::now());
-        pause = if matches!(reply, MasterReply::Refused { code: Code::BadBody, .. }) {
-            UNSUPPORTED_PAUSE
-        } else {
-            REPORT_EVERY
-        };
+        let is_unsupported = matches!(reply, MasterReply::Refused { code: Code::BadBody, .. });
+        pause = if is_unsupported { UNSUPPORTED_PAUSE } else { REPORT_EVERY };
     }
 }
 

@@ -92,6 +92,6 @@ impl Client {
             MasterReply::Locks { items, more } => Ok((items, more)),
             _ => Err(Error::Unexpected("locks")),
         };
-        self.inner.masters.fetch_all_pages(request, page).await
+        self.inner.masters.all_pages(request, page).await
     }
 }

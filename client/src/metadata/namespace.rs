@@ -67,7 +67,7 @@ impl Client {
     pub async fn trash(&self) -> Result<Vec<TrashEntry>> {
         let after = |last: Option<&TrashEntry>| last.map_or((0, FileId(0)), TrashEntry::key);
         let request = |last: Option<&_>| MasterRequest::Trash { after: after(last), limit: LIST_PAGE_MAX };
-        self.inner.masters.fetch_all_pages(request, |reply| Ok((unpack!(reply, Trash, "trash")?, true))).await
+        self.inner.masters.all_pages(request, |reply| Ok((unpack!(reply, Trash, "trash")?, true))).await
     }
 
     /// Deletes everything in the trash for good. A file keeps its space for 20 seconds after its deletion, and for as long

@@ -45,11 +45,8 @@ impl Client {
             }
             if Instant::now() > until {
                 let ms = self.time_limit().as_millis() as u64;
-                return Err(Error::Unknown {
-                    action: format!("wait for {wanting}"),
-                    ms,
-                    last: String::new(),
-                });
+                let action = format!("wait for {wanting}");
+                return Err(Error::Unknown { action, ms, last: String::new() });
             }
             if wanting != last {
                 waits(&wanting);

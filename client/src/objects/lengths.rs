@@ -47,16 +47,10 @@ impl Bucket {
     /// The exact length of a file, or the length known to the masters if the file is no longer readable.
     async fn length_of(&self, known: CachedStat) -> Result<u64> {
         let reported = known.attr.length;
+        let unreadable = [Code::NoSuchFileId, Code::NotFound, Code::NoRight, Code::Lost];
         match Box::pin(self.client.exact_stat(known)).await {
             Ok(seen) => Ok(seen.attr.length),
-            Err(Error::Refused(refusal))
-                if matches!(
-                    refusal.code,
-                    Code::NoSuchFileId | Code::NotFound | Code::NoRight | Code::Lost
-                ) =>
-            {
-                Ok(reported)
-            }
+            Err(Error::Refused(refusal)) if unreadable.contains(&refusal.code) => Ok(reported),
             Err(error) => Err(error),
         }
     }

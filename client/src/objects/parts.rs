@@ -46,7 +46,7 @@ impl Bucket {
             MasterReply::Object(ObjectReply::Buckets(page)) => Ok((page, true)),
             _ => Err(Error::Unexpected("look for uploads")),
         };
-        let all = if_supported(self.client.inner.masters.fetch_all_pages(request, page).await)?;
+        let all = if_supported(self.client.inner.masters.all_pages(request, page).await)?;
         let at = |id| BucketRef { path: inode_path(id), s3_key: self.at.s3_key };
         Ok(all.map(|all| all.into_iter().map(|id| (id, Bucket { at: at(id), ..self.clone() })).collect()))
     }

@@ -134,11 +134,8 @@ fn directory_key(prefix: Option<&Path>) -> String {
 fn stream_of(path: &Path, reader: &ObjectReader, range: &Range<u64>) -> BoxStream<'static, Result<Bytes>> {
     let path = path.clone();
     // `collect_bytes` polls an empty stream again after its end.
-    reader
-        .stream(range.start, range.end - range.start)
-        .fuse()
-        .map_err(move |error| path_error(&path, error))
-        .boxed()
+    let parts = reader.stream(range.start, range.end - range.start).fuse();
+    parts.map_err(move |error| path_error(&path, error)).boxed()
 }
 
 #[async_trait]

@@ -1,7 +1,7 @@
 //! Refreshes the kernel's cache after other clients have changed an open file. The order is fixed: invalidate
 //! stale pages, raise the length, invalidate stale attributes.
 
-use super::{CachedAttributes, FileView, Measured, Version};
+use super::{CachedAttrs, FileView, Measured, Version};
 use common::{Mutant, Time};
 
 /// Whether the kernel has to be notified before it gets attributes.
@@ -96,7 +96,7 @@ impl FileView {
                     return self.after_pages(refresh, false);
                 }
                 (refresh.stage, self.cached) =
-                    (Stage::InvalidatingPages(self.pages.mark()), CachedAttributes::Nothing);
+                    (Stage::InvalidatingPages(self.pages.mark()), CachedAttrs::Nothing);
                 Some(Action::DropPages)
             }
             Stage::InvalidatingPages(mark) => {
@@ -107,7 +107,7 @@ impl FileView {
                 // Replies carry the new length from here on: the old length would undo the stored byte.
                 self.visible_length = self.visible_length.max(refresh.length);
                 (refresh.stage, self.is_storing_byte, self.cached) =
-                    (Stage::StoringByte, true, CachedAttributes::Nothing);
+                    (Stage::StoringByte, true, CachedAttrs::Nothing);
                 Some(Action::StoreByte(refresh.length - 1))
             }
             Stage::StoringByte => {
@@ -151,12 +151,10 @@ impl FileView {
             self.visible_length = self.visible_length.max(refresh.length);
         }
         let (found, _) = refresh.current?;
-        if [CachedAttributes::Nothing, CachedAttributes::One(found.length, found.times)]
-            .contains(&self.cached)
-        {
+        if [CachedAttrs::Nothing, CachedAttrs::One(found.length, found.times)].contains(&self.cached) {
             return None;
         }
-        self.cached = CachedAttributes::Nothing;
+        self.cached = CachedAttrs::Nothing;
         Some(Action::DropAttributes)
     }
 }

@@ -172,9 +172,7 @@ impl Tables {
 
     pub fn inodes_in(&self, directory: FileId) -> Vec<FileId> {
         let names = self.directories.get(&directory).into_iter().flat_map(|known| known.names.values());
-        names
-            .filter_map(|entry| if let NameLookup::Found(inode) = entry { Some(*inode) } else { None })
-            .collect()
+        names.filter_map(|entry| if let NameLookup::Found(id) = entry { Some(*id) } else { None }).collect()
     }
 
     /// Counts a cache miss. Returns the number of misses since the directory was last listed.
@@ -274,9 +272,8 @@ impl Tables {
             }
             _ => {}
         }
-        known
-            .names
-            .extend(entries.iter().map(|(name, known)| (name.clone(), NameLookup::Found(known.attr.file))));
+        let found = entries.iter().map(|(name, inode)| (name.clone(), NameLookup::Found(inode.attr.file)));
+        known.names.extend(found);
         before.into_iter().for_each(|(name, entry)| known.set(&name, entry));
         // A file that is being overwritten in place changes its data without changing its attributes.
         let is_steady = |attr: &Attr| attr.kind != FileKind::File || attr.device & OVERWRITING == 0;

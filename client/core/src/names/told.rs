@@ -71,15 +71,9 @@ impl KernelCacheEntries {
     }
 
     /// Builds an invalidation for those of the names and inodes that the kernel still caches.
-    pub fn invalidation(
-        &self,
-        now: Time,
-        number: u64,
-        names: Vec<NameIn>,
-        inodes: Vec<FileId>,
-    ) -> KernelInvalidation {
+    pub fn invalidation(&self, now: Time, names: Vec<NameIn>, inodes: Vec<FileId>) -> KernelInvalidation {
         let mut stale = KernelInvalidation {
-            number,
+            number: 0,
             lease: None,
             names: vec![],
             expired: vec![],
@@ -106,14 +100,13 @@ impl KernelCacheEntries {
     /// Like `invalidation`, for a change by another client: also covers timed-out replies, which a slow
     /// program may have received only now. The kernel holds the directory's lock until the program has the
     /// reply, so the expiry of the name waits for that.
-    pub fn invalidation_with_expired(
+    pub fn remote_invalidation(
         &self,
         now: Time,
-        number: u64,
         names: Vec<NameIn>,
         inodes: Vec<FileId>,
     ) -> KernelInvalidation {
-        let mut stale = self.invalidation(now, number, names.clone(), vec![]);
+        let mut stale = self.invalidation(now, names.clone(), vec![]);
         stale.expired = names.into_iter().filter(|place| !stale.names.contains(place)).collect();
         inodes.into_iter().for_each(|inode| self.add_inode(&mut stale, inode));
         stale

@@ -106,10 +106,8 @@ impl OpenFile {
         }
         // A second `sync` in quick succession suggests that many more follow. Skip their reports while the
         // overwrite announcement covers them.
-        let is_often = state
-            .overwrites_synced
-            .replace(Instant::now())
-            .is_some_and(|last| last.elapsed() < FREQUENT_SYNC_INTERVAL);
+        let last_sync = state.overwrites_synced.replace(Instant::now());
+        let is_often = last_sync.is_some_and(|last| last.elapsed() < FREQUENT_SYNC_INTERVAL);
         if (!is_often || self.has_unreported_overwrites(state))
             && let Err(error) = self.report_writes(state).await
         {
