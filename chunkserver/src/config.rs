@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::path::{Path, PathBuf};
 
-/// A shorter period of the scrub was probably meant in another unit. In seconds.
+/// A scrub period below this many seconds causes a warning, since it was probably meant in another unit.
 const SCRUB_PERIOD_LIKELY_S: u64 = 3600;
 
 /// How data is moved between disk, memory and network.

@@ -1,4 +1,4 @@
-//! The control thread, which uses ordinary tokio: all that a chunkserver says to the masters, and its metrics. This folder
+//! The control thread, which uses ordinary tokio: all communication with the masters, and its metrics. This folder
 //! owns `Server`, which the stores share. It reaches a shard only through its `ShardHandle`.
 
 pub(crate) mod callers_file;
@@ -35,7 +35,7 @@ use tokio::sync::Notify;
 
 /// A heartbeat without a response within this time is replaced by the next one.
 pub(crate) const BEAT_LIMIT: Duration = Duration::from_millis(1000);
-/// A store's request to the masters is given up after this time.
+/// Timeout of a store's request to the masters.
 pub(crate) const ASK_LIMIT: Duration = Duration::from_secs(5);
 /// The remedy if the masters refuse the certificate of a chunkserver.
 pub(crate) const JOIN_AGAIN: &str = "To use its disks again, stop it, give the command `cairn chunkserver --config FILE --init \
@@ -56,7 +56,7 @@ pub(crate) async fn rules(masters: &Masters, deadline: Instant) -> Option<Rules>
     if let Ok(MasterReply::Status(status)) = reply { Some(Rules(status.rules.0)) } else { None }
 }
 
-/// The number that the kernel has drawn at the start of this machine; 0 if it is unknown.
+/// The kernel's random id for this boot of the machine; 0 if it is unknown.
 pub(crate) fn boot_id() -> u128 {
     let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     u128::from_str_radix(&text.trim().replace('-', ""), 16).unwrap_or(0)
@@ -64,7 +64,6 @@ pub(crate) fn boot_id() -> u128 {
 
 /// What the stores of a server share.
 pub struct Server {
-    /// Its configuration.
     pub config: Arc<Config>,
     /// Limits on the open files of each store.
     pub files: Files,
@@ -74,9 +73,9 @@ pub struct Server {
     pub own: OwnCredential,
     /// Notified when the masters report a change of certificates or rights.
     pub access_changed: Notify,
-    /// The members in the latest list of callers.
+    /// The clients and revoked chunkservers in the latest access list.
     pub callers: Mutex<Option<KnownCallers>>,
-    /// Whether the masters can send a list of callers. Those of earlier builds cannot.
+    /// Whether the masters can send an access list. Those of earlier builds cannot.
     pub has_access_lists: AtomicBool,
     /// 128 random bits that identify the server.
     pub uuid: u128,
@@ -91,8 +90,8 @@ pub struct Server {
 }
 
 impl Server {
-    /// `heard` are the masters that are not in the configuration, but in the data directories. `credential` is the copy
-    /// that these have. Without one, the cluster is open.
+    /// `discovered_masters` are addresses saved in the data directories that the configuration lacks.
+    /// `credential` also comes from these directories, and is `None` in an open cluster.
     pub fn new(
         config: Arc<Config>,
         heard: Vec<String>,
@@ -108,7 +107,6 @@ impl Server {
             devices: Devices::default(),
             files: Files::allowed(config.data.len()),
             uuid: uuid.unwrap_or_else(rand::random),
-            // Heartbeats have a connection of their own, so that they do not wait behind other requests.
             sessions: masters(),
             masters: masters(),
             access_changed: Notify::new(),

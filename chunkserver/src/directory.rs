@@ -29,7 +29,7 @@ use std::time::{Duration, Instant};
 /// Version of the directory's format, see `chunkserver/FORMAT.md`. Directories of earlier versions are
 /// read as they are, and get the new number when they are opened.
 pub const FORMAT: u16 = 2;
-/// The format of a directory that has taken part in a job for a coded chunk. Builds without strips refuse it. Other
+/// The format of a directory that has taken part in an erasure-coding job. Builds without strips refuse it. Other
 /// directories keep `FORMAT`, so that a cluster without an erasure policy can return to such a build.
 pub const FORMAT_WITH_STRIPS: u16 = 3;
 
@@ -38,7 +38,7 @@ pub const FORMAT_WITH_STRIPS: u16 = 3;
 const SERVER: &str = "server";
 /// With this file in its directory, a store registers although it lacks writes. It then deletes the file.
 pub(crate) const ACCEPT_LOSS_FILE: &str = "accept-loss";
-/// With that file, a start counts as this many. So the masters accept an image from many starts ago, and from then on refuse
+/// With `ACCEPT_LOSS_FILE`, a start raises the incarnation by this much. So the masters accept an image from many starts ago, and from then on refuse
 /// the directory that it has replaced, whose log may be longer.
 const ACCEPT_LOSS_INCARNATIONS: u64 = 4096;
 /// Names that may exist in a directory in which a store is created: what an interrupted attempt leaves, and
@@ -61,7 +61,7 @@ const OF_A_NEW_STORE: [&str; 14] = [
 ];
 /// Maximum time until the writes of a dead process have ended.
 const LANDED_WITHIN: Duration = Duration::from_secs(30);
-/// If it takes longer than this, the store logs what it waits for.
+/// The store logs a warning after waiting this long for the writes of a dead process.
 const QUIET_FOR: Duration = Duration::from_secs(1);
 
 /// The content of `meta.toml`.
@@ -82,7 +82,7 @@ pub struct Meta {
     pub segment_bytes: u64,
     /// Bytes of a log segment.
     pub log_segment_bytes: u64,
-    /// How often the masters had been recovered when the store last heard of them. Masters with a lower
+    /// How often the masters had been recovered when the store last registered. Masters with a lower
     /// number are outdated, and the store ignores them.
     #[serde(default, skip_serializing_if = "is_first")]
     pub generation: u16,
@@ -98,15 +98,13 @@ fn is_first(generation: &u16) -> bool {
 
 /// A directory that is locked by this process.
 pub struct DataDir {
-    /// Its path.
     pub path: PathBuf,
     /// The content of `meta.toml`.
     pub meta: Meta,
-    /// The recovered store.
     pub recovered: Recovered,
     /// Files that are open for I/O, with their locks.
     pub locked: Vec<(FileRef, File)>,
-    /// All its files, as far as they are watched.
+    /// The store's files, watched for deletion, replacement and truncation.
     pub files: KnownFiles,
     /// The lock on the file `LOCK`, which names the process that holds the directory.
     pub lock: File,
@@ -147,7 +145,7 @@ pub fn open(
         Err(e) => return Err(e).context("look at the directory"),
     }
     if !path.join("meta.toml").try_exists().context("look for meta.toml")? {
-        // Check this before anything is created there.
+        // Refuse a foreign directory before the lock file is created in it.
         holds_nothing_else(path)?;
     }
     let lock_path = path.join("LOCK");
@@ -168,7 +166,7 @@ pub fn open(
         "it has format {found}, this build reads formats up to {FORMAT_WITH_STRIPS}"
     );
     wait_for_writes(path)?;
-    // Recovery would take the missing part for the end of the log.
+    // Refuse a missing or short log segment, which recovery would mistake for the end of the log.
     for slot in 0..LOG_SEGMENTS as u32 {
         let len = match std::fs::metadata(path_of(path, FileRef::Log(slot))) {
             Err(e) if e.kind() == ErrorKind::NotFound => 0,
@@ -191,7 +189,7 @@ pub fn open(
     meta.incarnation += if accepts_loss { ACCEPT_LOSS_INCARNATIONS } else { 1 };
     write_meta(path, &meta)?;
     if let Err(error) = write_server(path, server) {
-        // The server's other directories contain the uuid as well.
+        // Not fatal: the server's other directories contain the uuid as well.
         tracing::warn!(%error, path = %path.display(), "cannot write the identity of the disk");
     }
     if let Some(credential) = credential

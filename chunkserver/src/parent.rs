@@ -65,13 +65,14 @@ pub fn set_standard_error(file: &std::fs::File) -> io::Result<()> {
     if done < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
-/// Keeps the files that this process has inherited, such as the lock of a script, from the programs that it starts.
+/// Sets close-on-exec on inherited descriptors, such as a script's lock, so that child programs do not
+/// inherit them.
 pub fn pass_no_files_on() -> io::Result<()> {
     for entry in std::fs::read_dir("/proc/self/fd")? {
         let number = entry?.file_name().to_str().and_then(|name| name.parse().ok());
         if let Some(number) = number.filter(|number| *number > libc::STDERR_FILENO) {
             #[expect(unsafe_code, reason = "files that were inherited have no owner in this process")]
-            // SAFETY: this sets a flag of a number, and touches no memory. If nothing is open there, it fails.
+            // SAFETY: this sets a flag of a descriptor, and touches no memory. If nothing is open there, it fails.
             unsafe {
                 libc::fcntl(number, libc::F_SETFD, libc::FD_CLOEXEC);
             }
@@ -95,8 +96,8 @@ pub fn run(config: &Config, mut worker: Command) -> anyhow::Result<ExitStatus> {
     Ok(status)
 }
 
-/// A handle for a child for which nobody has waited yet. It never refers to another process, even if that
-/// gets the same pid.
+/// A pidfd for a child that has not been reaped yet. It never refers to another process, even if the pid is
+/// reused.
 fn handle_of(child: &Child) -> io::Result<OwnedFd> {
     let pid = rustix::process::Pid::from_child(child);
     Ok(rustix::process::pidfd_open(pid, PidfdFlags::empty())?)
@@ -154,7 +155,7 @@ async fn report(masters: Vec<String>, dir: PathBuf) -> anyhow::Result<()> {
     let ask =
         async |request| control::ask(&masters, &request, REPORT_LIMIT.saturating_sub(began.elapsed())).await;
     match ask(StoreRequest::ExitedFrom { uuid, incarnation, boot_id, dev_ino }).await {
-        // The masters are of an earlier build.
+        // Fall back to the request that masters of earlier builds know.
         Err(Unanswered::Refused(refusal)) if refusal.code == Code::BadBody => {
             ask(StoreRequest::Exited { uuid, incarnation }).await?
         }

@@ -39,7 +39,7 @@ pub fn run(config: Config) -> anyhow::Result<()> {
 
 async fn serve(config: Arc<Config>) -> anyhow::Result<()> {
     let (stop, stopped) = watch::channel(false);
-    // This must answer even while a disk hangs.
+    // Start the HTTP server first, since it must answer even while a disk hangs.
     let monitor = Arc::new(Monitor::new(config.data.len()));
     if let Some(addr) = &config.http {
         let addr = http::parse_address(addr).map_err(anyhow::Error::msg)?;
@@ -76,7 +76,7 @@ struct Identity {
     credential: Option<CredentialCopy>,
     /// Whether an earlier process has requested the first certificate, and may not have saved it.
     has_begun: bool,
-    /// The masters of which the stores have heard, and which are not in the configuration.
+    /// Masters' addresses that the stores have saved, and that are not in the configuration.
     heard: Vec<String>,
 }
 
@@ -127,7 +127,7 @@ async fn identity(dirs: &[PathBuf], masters: &[String]) -> anyhow::Result<Identi
     let uuid = server_uuid(&belongs(&said));
     let is_ours = |at: &usize| said.get(at).is_none_or(|dir| dir.server.is_none() || dir.server == uuid);
     let mut copies: Vec<_> = copies.into_iter().map(|(at, copy)| (is_ours(&at), copy)).collect();
-    // A disk that was away while the certificate was renewed has an old one.
+    // Prefer the newest copy: a disk that was offline during a renewal has an old certificate.
     copies.sort_by_key(|(_, copy)| Reverse(copy.as_ref().ok().and_then(|copy| copy.written)));
     let credential = first_usable(copies)?;
     let cluster = clusters.into_values().next().map(ClusterId);
@@ -191,7 +191,7 @@ async fn keep(
         tracing::error!(%path, %why, again_in_s, "this store is out of service; trying again later. Other stores of the server are not affected");
         let pause = async {
             if let Some(ended) = ended {
-                // Until then its files are open and its port is in use.
+                // Wait for the shard's thread to end, which releases its files and its port.
                 let _ = ended.await;
             }
             tokio::time::sleep(pause).await;

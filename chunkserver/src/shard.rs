@@ -55,7 +55,7 @@ use std::sync::mpsc as std_mpsc;
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 
-/// Requests that take longer than this are remembered.
+/// Requests that take longer than this are reported as slow.
 const SLOW: Duration = Duration::from_millis(SLOW_MS);
 
 /// Messages from the control thread to a shard.
@@ -69,11 +69,11 @@ pub enum ToShard {
     Table(Vec<StoreInfo>),
     /// The callers that the store serves from now on. A store with a certificate refuses all until it has this list.
     Access(AccessList),
-    /// The server trusts fewer authorities: end the connections of callers with certificates of the others.
+    /// Trust in a certificate authority has ended: close the connections of callers with its certificates.
     TrustEnded,
     /// Requests a report.
     Probe(oneshot::Sender<Report>),
-    /// Requests the report of the next chunks or strips that the store with this uuid holds after this one.
+    /// Requests the next page of the store's chunks or strips, for masters that are being recovered.
     ListChunks((u128, RememberedCluster), ChunkHandle, oneshot::Sender<StoreRequest>),
     /// Write a checkpoint and end.
     Stop,
@@ -102,15 +102,14 @@ pub enum LeaseNews {
 /// The state of a shard.
 #[derive(Clone, Copy, Debug)]
 pub struct Report {
-    /// Figures of the node.
     pub stats: Stats,
-    /// Whether its disk and its port work.
+    /// Whether the store's disk and data port work.
     pub health: Health,
     /// Requests and disk operations since the store was opened.
     pub counters: Counters,
     /// Incoming connections.
     pub connections: usize,
-    /// How it moves data.
+    /// The shard's I/O backend.
     pub engine: Engine,
 }
 
@@ -122,15 +121,14 @@ pub struct ShardHandle {
     pub to: mpsc::UnboundedSender<ToShard>,
     /// Receives messages from the shard.
     pub from: mpsc::UnboundedReceiver<FromShard>,
-    /// Address of its data port.
+    /// Address of the store's data port.
     pub addr: SocketAddr,
     /// Content of `meta.toml`.
     pub meta: Meta,
-    /// The data directory.
     pub path: PathBuf,
-    /// The files in it.
+    /// The files in the data directory, watched for loss.
     pub files: KnownFiles,
-    /// When the scrub last had read all data.
+    /// When the last complete scrub ended.
     pub scrubbed: SystemTime,
     /// The validity table, for clients on this host.
     pub validity_table: Arc<ValidityTable>,
@@ -139,24 +137,23 @@ pub struct ShardHandle {
     pub ticket: FileTicket,
     /// Device and inode of the directory.
     pub dev_ino: (u64, u64),
-    /// Its share of the space on the disk.
+    /// The store's share of the space on the disk.
     pub share: DiskShare,
-    /// Up to where the masters have reported truncated files to it.
+    /// The position of the last truncation that the masters have reported to this store.
     pub truncation_cursor: TruncationCursor,
     /// Receives a value when the thread has ended and all its files are closed.
     pub ended: oneshot::Receiver<()>,
 }
 
-/// A shard.
 pub struct Shard {
     pub id: Cell<StoreId>,
     pub cluster: ClusterId,
     pub engine: Engine,
     /// The chunkserver's credential; empty in an open cluster.
     pub credentials: Credentials,
-    /// For direct reads, in a cluster with certificates.
+    /// The ticket that authorises direct reads in a cluster with certificates.
     ticket: FileTicket,
-    /// Places for connections: of members, and of callers that have not greeted yet.
+    /// Connection slots: for authenticated callers, and for those that have not sent their `Hello` yet.
     pub members: Semaphore,
     newcomers: Arc<Newcomers>,
     /// Since when no connection could be accepted for lack of file descriptors.
@@ -166,7 +163,7 @@ pub struct Shard {
     validity_table: Arc<ValidityTable>,
     control: mpsc::UnboundedSender<FromShard>,
     pub conns: RefCell<HashMap<ConnId, Rc<Queue>>>,
-    /// Responses that the clients have not taken yet.
+    /// Total size of the replies that are not sent to clients yet.
     pub owed: Rc<UntakenReplies>,
     next_conn: Cell<ConnId>,
     pub links: RefCell<BTreeMap<(StoreId, LinkClass), Rc<Queue>>>,
@@ -176,7 +173,7 @@ pub struct Shard {
     pub table: RefCell<HashMap<StoreId, (SocketAddr, ServerId)>>,
     /// The callers that the store serves, in a cluster with certificates.
     pub served: RefCell<Option<ServedCallers>>,
-    /// Notified when the first list of these callers has arrived.
+    /// Notified when the first access list has arrived.
     has_list: Notify,
     /// How often the lease was renewed.
     pub renewals: Cell<u64>,
@@ -211,7 +208,7 @@ pub fn start(
     let (outbox, from) = mpsc::unbounded_channel();
     let (ends, ended) = oneshot::channel();
     let validity_table = Arc::new(ValidityTable::new().context("make a file in memory")?);
-    // The server may get its certificate later.
+    // Create the ticket even in an open cluster, since the server may get its certificate later.
     let ticket = FileTicket::new(rand::random());
     let handle = ShardHandle {
         index: store,
@@ -239,7 +236,7 @@ pub fn start(
             Ok(ring) => ring,
             Err(error) => return drop(up.send(Err(error))),
         };
-        // `start` waits for this.
+        // The send cannot fail, since `start` waits for it.
         let _ = up.send(Ok(()));
         match ring {
             Some(ring) => ring.block_on(main(Engine::Uring)),
@@ -402,7 +399,7 @@ impl Shard {
         self.next_conn.replace(self.next_conn.get() + 1)
     }
 
-    /// Takes over a new list of callers, and ends the connections of those that were removed.
+    /// Applies a new access list, and closes the connections of callers that were removed.
     fn serve_only(&self, served: ServedCallers) {
         let mut current = self.served.borrow_mut();
         if let Some(earlier) = &*current {
@@ -412,7 +409,7 @@ impl Shard {
         self.has_list.notify_one();
     }
 
-    /// Ends these connections.
+    /// Closes the incoming connections that match the predicate.
     fn end_conns(&self, is_ended: impl Fn(&Queue) -> bool) {
         self.conns.borrow().values().filter(|conn| is_ended(conn)).for_each(|conn| conn.end());
     }
@@ -422,7 +419,7 @@ impl Shard {
         let was_cut_off = self.is_cut_off();
         self.leased_until.set(until);
         if was_cut_off {
-            // Other stores may be waiting for this.
+            // Wake the connections of other stores that wait in `wait_for_table` to be accepted.
             self.table_changed.notify_waiters();
         }
     }
@@ -433,7 +430,7 @@ impl Shard {
         health::is_cut_off(now(), self.leased_until.get())
     }
 
-    /// Requests a new table of stores and the list of callers at once.
+    /// Requests a new table of stores and the access list at once.
     pub fn table_is_stale(&self) {
         self.tell(FromShard::TableStale);
     }
@@ -518,7 +515,7 @@ impl Shard {
             }
             Output::SessionOver(session) => self.tell(FromShard::Lease(LeaseNews::Over(session))),
             Output::Failed(why) => self.tell(FromShard::Failed(why)),
-            // `feed` has done this before all others.
+            // `feed` has already applied these updates, before all other outputs.
             Output::Validity(_) => {}
             Output::Disk(op) => {
                 self.disk_ops.borrow_mut().insert(op.token, now());

@@ -48,7 +48,7 @@ impl Chunks {
         self.map.range(range).map(|(_, replica)| &**replica)
     }
 
-    /// What the store has under the handle of a fork.
+    /// Looks up whether the fork `to` exists on this store, and whether it may still be created.
     pub fn fork_target(&self, to: ChunkHandle, cx: &Context) -> ForkTarget {
         let fork = self.get(to);
         // Below the horizon the fork's tombstone may have been dropped. The masters cannot be asked, since they do not
@@ -65,7 +65,7 @@ impl Chunks {
         Some(self.map.get_mut(&handle)?.open(&mut self.changes))
     }
 
-    /// The same, with a placeholder if the store does not have the chunk.
+    /// Like `open`, but adds a placeholder if the store does not have the chunk.
     pub fn open_or_placeholder(&mut self, handle: ChunkHandle) -> ReplicaMut<'_> {
         self.open_or_add(handle, || Chunk::placeholder(handle))
     }
@@ -119,7 +119,7 @@ impl Chunks {
         cx.tombstones.raise(handle, epoch);
         let replica = self.open(handle);
         let stays = replica.as_ref().is_some_and(|replica| replica.chunk.epoch() >= epoch);
-        // A corrupt copy must not become the start of a new one.
+        // A corrupt copy must not serve as the base of an incremental copy.
         let discard = discard || !stays && cx.lists.is_corrupt(handle) && !Mutant::CorruptBase.on();
         let record = match discard && epoch != Epoch::DELETED {
             true => Record::Discarded { handle, epoch },

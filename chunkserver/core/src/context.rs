@@ -1,4 +1,4 @@
-//! What all replicas of a store share: the store itself, the clock, the lease, timers, staged data, tombstones, what is
+//! State shared by all replicas of a store: the store itself, the clock, the lease, timers, staged data, tombstones, what is
 //! known of other stores, and the outputs of the present step.
 //!
 //! Every handler gets the `Context`. It contains no chunk, so a handler cannot reach another one through it, and asks for
@@ -80,7 +80,7 @@ pub(crate) struct Context {
     pub out: Outbox,
 }
 
-/// What this store has observed of the others.
+/// The health of other stores, as this store has observed it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PeerHealth {
     /// Stores that cannot be reached. Primaries report them to the masters without waiting for a timeout.
@@ -104,11 +104,12 @@ pub(crate) struct WorkLists {
     pub acks: BTreeSet<ChunkHandle>,
     /// Chunks that may have lost data in a truncation. The store must ask the masters for their length.
     pub unconfirmed_lengths: BTreeSet<ChunkHandle>,
-    /// Old copies on which a copy to this store builds. That one refers to their blocks, so these must not move.
+    /// Outdated replicas that serve as the base of an incoming copy. The copy refers to their blocks, so
+    /// these must not move.
     pub copy_bases: BTreeSet<ChunkHandle>,
     /// Chunks whose copy on this store is corrupt.
     pub corrupt: BTreeSet<ChunkHandle>,
-    /// Those that an earlier process found corrupt. Perhaps only a read had failed, so they are reported only if this
+    /// Chunks that an earlier process found corrupt. Perhaps only a read had failed, so they are reported only if this
     /// process finds the same.
     pub corrupt_before: BTreeSet<ChunkHandle>,
 }
@@ -165,7 +166,7 @@ impl Context {
         self.lease.held_at(self.now)
     }
 
-    /// The masters or another store named a snapshot with this number.
+    /// Records the number of a snapshot that the masters or another store have reported.
     pub fn snapshot_taken(&mut self, number: u64) {
         self.snapshot = self.snapshot.max(number);
     }
@@ -190,17 +191,15 @@ impl Context {
         self.timers.set(self.now + Span::from_ms(ms), timer);
     }
 
-    /// Asks the node to do this when the present handler has returned.
+    /// Queues a task, which the node runs when the current handler has returned.
     pub fn defer(&mut self, task: Task) {
         self.tasks.push_back(task);
     }
 
-    /// Sends a message to another store.
     pub fn send(&mut self, to: StoreId, msg: Peer) {
         self.send_data(to, msg, vec![]);
     }
 
-    /// The same with a payload.
     pub fn send_data(&mut self, to: StoreId, msg: Peer, data: Vec<Bytes>) {
         self.out.push(Output::Peer { to, msg, data });
     }

@@ -22,7 +22,6 @@ pub type ConnId = u64;
 pub enum Input {
     /// A request of a client. The I/O layer has verified the payload's checksums.
     Client {
-        /// The client's connection.
         conn: ConnId,
         /// Number of the request on this connection.
         request: u64,
@@ -30,39 +29,26 @@ pub enum Input {
         epoch: Epoch,
         /// Number of the latest snapshot that the client knows of.
         snapshot: u64,
-        /// The request.
         msg: ClientChunk,
-        /// The payload.
         data: Bytes,
     },
     /// A message from another store. The I/O layer has verified the payload's checksums.
     Peer {
-        /// The sender.
         from: StoreId,
         /// Number of the latest snapshot that the sender knows of.
         snapshot: u64,
-        /// The message.
         msg: Peer,
-        /// The payload.
         data: Bytes,
     },
     /// The connection to a store broke and was made again. Messages in flight may be lost.
-    PeerReset {
-        /// The store.
-        peer: StoreId,
-    },
+    PeerReset { peer: StoreId },
     /// The connection to a store broke, and connecting again failed.
-    PeerUnreachable {
-        /// The store.
-        peer: StoreId,
-    },
-    /// These are all stores that are declared lost. They never return.
+    PeerUnreachable { peer: StoreId },
+    /// The complete set of stores that are declared lost. They never return.
     StoresLost(BTreeSet<StoreId>),
     /// The masters' response to a `MasterQuery`.
     Master {
-        /// The chunk.
         handle: ChunkHandle,
-        /// Number of the request.
         number: NonZeroU32,
         /// The chunk's configuration, or a refusal.
         answer: Result<ChunkConfig, Refusal>,
@@ -71,25 +57,20 @@ pub enum Input {
     Coded {
         /// The chunk, or the strip that the request named.
         handle: ChunkHandle,
-        /// Number of the request.
         number: NonZeroU32,
-        /// The chunk's configuration.
         config: CodedConfig,
     },
     /// The masters' response to `QueryKind::ConfirmCoded` or `QueryKind::Uncode`.
     StillCoded {
-        /// The chunk.
         handle: ChunkHandle,
-        /// Number of the request.
         number: NonZeroU32,
         /// The chunk's configuration, or a refusal. `StaleEpoch` means that the chunk has replicas.
         answer: Result<CodedConfig, Refusal>,
     },
     /// The masters' response to `QueryKind::Overwritten`.
     OverwritesReported {
-        /// The chunk.
         handle: ChunkHandle,
-        /// Whether the masters have done what their version can. If not, the report has to be repeated.
+        /// False if the report must be retried. Masters too old to know the report count as done.
         is_done: bool,
     },
     /// The masters have registered the store, and given it a lease, which the code calls a session. The
@@ -110,9 +91,7 @@ pub enum Input {
     SelfFenced,
     /// The masters' response to `QueryKind::Fork`.
     Fork {
-        /// The chunk.
         handle: ChunkHandle,
-        /// Number of the request.
         number: NonZeroU32,
         /// The epoch that the request named.
         epoch: Epoch,
@@ -122,12 +101,7 @@ pub enum Input {
         snapshot: u64,
     },
     /// The masters have refused a fork, because no file has the chunk any more. Snapshots can still have it.
-    WithoutFile {
-        /// The chunk.
-        handle: ChunkHandle,
-        /// Number of the request.
-        number: NonZeroU32,
-    },
+    WithoutFile { handle: ChunkHandle, number: NonZeroU32 },
     /// The store compares its replicas and strips with the masters' list: as soon as it has a lease, and then once in each
     /// period of the scrub.
     BeginInventories,
@@ -150,7 +124,7 @@ pub enum Input {
     /// Trims truncated chunks at once, and begins a round of compaction even if it gains nothing. Simulations are too short
     /// and have too little data to need either.
     Compact,
-    /// The free space of the file system has changed. Others may use it, too.
+    /// The free space of the file system has changed. Other programs may use it, too.
     DiskHasSpace {
         /// Number of further extent segments that fit into the store's share.
         segments: u32,
@@ -167,20 +141,16 @@ pub enum Output {
     Validity(ValidityUpdate),
     /// A response to a client.
     Reply {
-        /// The client's connection.
         conn: ConnId,
         /// Number of the request on this connection.
         request: u64,
-        /// The response.
         msg: ClientChunkReply,
         /// The payload, in parts.
         data: Vec<Bytes>,
     },
     /// A message to another store.
     Peer {
-        /// The receiver.
         to: StoreId,
-        /// The message.
         msg: Peer,
         /// The payload, in parts.
         data: Vec<Bytes>,
@@ -200,17 +170,15 @@ pub enum Output {
 /// A request to the masters about a chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MasterQuery {
-    /// The chunk.
     pub handle: ChunkHandle,
     /// The response repeats this number. If the chunk is removed and created again, the new one uses another
     /// number, so that it ignores late responses.
     pub number: NonZeroU32,
-    /// The request.
     pub kind: QueryKind,
 }
 
 impl MasterQuery {
-    /// Translates it into a message of this store, under this lease.
+    /// Translates the query into a message of this store, under this lease.
     pub fn request(self, store: StoreId, session: SessionId) -> StoreRequest {
         let handle = self.handle;
         match self.kind {
@@ -292,7 +260,7 @@ impl MasterQuery {
         Input::Master { handle, number, answer }
     }
 
-    /// The masters are of an earlier build, which does not know the request.
+    /// The input for the node if the masters run an older build that does not know the request.
     pub fn unknown(self) -> Input {
         match self.kind {
             QueryKind::Overwritten => self.answer(StoreReply::Done, Span(0)),
@@ -301,40 +269,30 @@ impl MasterQuery {
         }
     }
 
-    /// The masters did not respond.
+    /// The input for the node if the masters did not respond.
     pub fn unanswered(self) -> Input {
         self.answer(StoreReply::Refused { refusal: Code::Unavailable.into(), leader: None }, Span(0))
     }
 }
 
 /// Requests to the masters about a chunk. They are made by its primary, except for `Confirm`, `Corrupt`, `Job`,
-/// `StripMissing`, `ReplicaMissing` and `ListCopies`, which any store makes.
+/// `StripMissing`, `ReplicaMissing` and `ListCopies`, which any store makes. Unless noted, `epoch` is the chunk's epoch as the store knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum QueryKind {
     /// Requests the chunk's configuration, and confirmation that this store may serve it.
     Confirm,
     /// The primary does not know what the other replicas hold, and needs a new epoch for a takeover.
-    Takeover {
-        /// The epoch that the store knows.
-        epoch: Epoch,
-    },
+    Takeover { epoch: Epoch },
     /// A replica does not answer.
-    Silent {
-        /// The epoch that the store knows.
-        epoch: Epoch,
-        /// The replica.
-        suspect: StoreId,
-    },
+    Silent { epoch: Epoch, suspect: StoreId },
     /// A replica answers, but slows down writes.
     Slow {
-        /// The epoch that the store knows.
         epoch: Epoch,
         /// The replica, which can be the primary itself.
         suspect: StoreId,
     },
     /// The primary admits no more writes, so the chunk can be sealed at this length.
     Seal {
-        /// The epoch that the store knows.
         epoch: Epoch,
         /// Length of the chunk in bytes.
         length: u64,
@@ -342,56 +300,44 @@ pub enum QueryKind {
         serial: Serial,
     },
     /// The copy on this store does not match its checksums. Another one must replace it.
-    Corrupt {
-        /// The epoch that the store knows.
-        epoch: Epoch,
-    },
+    Corrupt { epoch: Epoch },
     /// The primary has paused writes, and the joining replica has all data. The masters can start an epoch
     /// with it.
     Join {
-        /// The epoch that the store knows.
         epoch: Epoch,
-        /// The store of the joining replica.
         replica: StoreId,
         /// The masters' number for this repair attempt.
         attempt: u64,
     },
     /// The primary is about to admit the first write since a snapshot. Does the snapshot need the chunk as it
     /// is?
-    Fork {
-        /// The epoch that the store knows.
-        epoch: Epoch,
-    },
+    Fork { epoch: Epoch },
     /// All replicas have made the copy for a snapshot, and nothing was written in the meantime.
     Forked {
-        /// The epoch that the store knows.
         epoch: Epoch,
-        /// The copy.
+        /// Handle of the fork.
         to: ChunkHandle,
-        /// Its length in bytes.
+        /// Length of the fork in bytes.
         length: u64,
     },
     /// The primary has paused writes, and the strips contain all of them. The masters can switch to the strips.
     Switch {
         /// The epoch of the conversion.
         epoch: Epoch,
-        /// The length in the label, in bytes.
+        /// The chunk's length according to the strips' label, in bytes.
         length: u32,
     },
-    /// This store's part in a job has ended. The response is ignored: the next renewal tells whether the masters know it.
+    /// Reports the result of this store's part of an erasure-coding job. The response is ignored: the next
+    /// lease renewal shows whether the report arrived.
     Job {
-        /// The epoch that the part names.
+        /// The epoch in which the masters assigned the job.
         epoch: Epoch,
-        /// The result.
         report: JobReport,
     },
     /// Like `Confirm`, from the primary of a coded chunk.
     ConfirmCoded,
     /// A client wants to write to a coded chunk, which needs replicas for that.
-    Uncode {
-        /// The epoch that the store knows.
-        epoch: Epoch,
-    },
+    Uncode { epoch: Epoch },
     /// This store lacks the strip with this handle. The response is ignored.
     StripMissing,
     /// The primary has committed writes to a sealed chunk that their client may not report.
@@ -422,15 +368,12 @@ pub type Token = u64;
 /// A disk operation.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DiskOp {
-    /// Its number, which `DiskDone` repeats.
+    /// Identifies the operation in `DiskDone`.
     pub token: Token,
-    /// The file.
     pub file: FileRef,
-    /// The action.
     pub kind: DiskKind,
 }
 
-/// Kinds of disk operations.
 #[derive(Clone, Debug, PartialEq)]
 pub enum DiskKind {
     /// Reads. Bytes beyond the end of the file are zeros.
@@ -444,7 +387,6 @@ pub enum DiskKind {
     Write {
         /// Offset of the first byte, a multiple of the block size.
         offset: u64,
-        /// The data.
         data: Bytes,
         /// Whether this write must be durable when it is complete. That says nothing about earlier writes.
         durable: bool,
@@ -464,7 +406,6 @@ pub enum DiskKind {
 /// The result of a disk operation.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DiskDone {
-    /// The operation.
     pub token: Token,
     /// The data of a read, nothing for other operations, or the error.
     pub result: Result<Bytes, String>,

@@ -1,7 +1,7 @@
 //! The node of one store. `Node::step` finds the chunk of each event and passes it to its handler. Then it carries out the
 //! tasks that handlers have queued, fires the timers that are due, and lets the log, the checkpoint and the scrub continue.
 //!
-//! This folder decides only what concerns several chunks, or one that does not exist yet. It may import all others, and
+//! This folder handles only events that affect several chunks, or a chunk that does not exist yet. It may import all others, and
 //! none imports it.
 
 mod clients;
@@ -68,7 +68,7 @@ impl Node {
             Context::new(id, recovered.store, Tombstones::recovered(recovered.tombstones, recovered.horizon));
         cx.lists.corrupt_before = corrupt;
         for chunk in chunks.iter().filter(|chunk| chunk.state.answers.len() > CHUNK_CLIENTS_MAX) {
-            // It is not known how long the clients have been idle, so their time starts with the first step.
+            // The clients' idle times are unknown after a restart, so they count from the first step.
             cx.timers.set(Time(0), Timer::Forget(chunk.handle()));
         }
         Node {
@@ -244,7 +244,8 @@ impl Node {
             Timer::SendAgain(handle) => self.with_primary(handle, Primary::send_again_to_full),
             Timer::PauseTimeout(handle) => self.with_primary(handle, Primary::on_pause_timeout),
             Timer::Corrupt(handle) => self.with_replica(handle, ReplicaMut::report_corrupt_again),
-            // The clients ask other replicas. This also refuses reads that have not waited so long, which does no harm.
+            // Refuse all waiting reads, so that the clients try other replicas. That includes reads that have
+            // not timed out yet, which is harmless.
             Timer::Read(handle) => {
                 self.with_replica(handle, |r, cx| r.chunk.fail_reads(Code::Reconfiguring, cx))
             }

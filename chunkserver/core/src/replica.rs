@@ -69,7 +69,7 @@ pub(crate) struct ReplicaMut<'a> {
 }
 
 impl<'a> ReplicaMut<'a> {
-    /// Its two parts, if this store is the primary.
+    /// Splits the replica into the primary's state and the chunk, if this store is the primary.
     pub fn into_primary(self) -> Option<(&'a mut Primary, ChunkMut<'a>)> {
         Some((self.primary.as_deref_mut()?, self.chunk))
     }
@@ -103,7 +103,7 @@ impl<'a> ReplicaMut<'a> {
 
 #[cfg(test)]
 mod tests {
-    /// A store can have millions of them.
+    /// A store can have millions of replicas.
     #[test]
     fn a_replica_at_rest_is_small() {
         assert!(size_of::<super::Replica>() <= 144, "{} bytes", size_of::<super::Replica>());

@@ -1,4 +1,4 @@
-//! Decisions of a chunkserver that concern no chunk: its identity, which stores are out of service, and the registration
+//! Decisions of a chunkserver that are independent of chunks: its identity, which stores are out of service, and the registration
 //! and lease of each store. This folder imports nothing else of the crate.
 
 pub mod health;
@@ -11,15 +11,15 @@ use common::{Span, Time};
 
 /// Delay before a failed store is opened again, in milliseconds. It doubles with each further failure.
 const RETRY_MS: u64 = 2_000;
-/// Maximum of this delay, in milliseconds.
+/// Maximum delay before a failed store is reopened, in milliseconds.
 const RETRY_MS_MAX: u64 = 60_000;
 /// After a store has served for this long, in milliseconds, its next failure starts with `RETRY_MS` again.
 const SOUND_MS: u64 = 600_000;
 
-/// A starting server waits this long, in milliseconds, for directories that do not answer, if another one
-/// names the server.
+/// How long a starting server waits for unresponsive directories if another directory has recorded the
+/// server's uuid, in milliseconds.
 const NAMED_MS: u64 = 2_000;
-/// The same if none names the server. A disk that has not answered by then counts as absent, so that the
+/// The timeout for directories if none has recorded the server's uuid. A disk that has not answered by then counts as absent, so that the
 /// server's other stores can start.
 const AWAY_MS: u64 = 120_000;
 
@@ -28,9 +28,9 @@ const AWAY_MS: u64 = 120_000;
 pub struct DirOwner {
     /// The directory's own uuid.
     pub uuid: u128,
-    /// Whether masters have given it a number.
+    /// Whether the masters have assigned the directory a store id.
     pub is_known: bool,
-    /// The server's uuid, if it is written down there.
+    /// The server's uuid, if the directory has recorded it.
     pub server: Option<u128>,
 }
 
@@ -68,7 +68,7 @@ enum Standing {
 /// What the chunkserver must do after a store has failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// The other stores continue. This one is opened again after this time.
+    /// The other stores continue, and the failed store is reopened after this delay.
     Again(Span),
     /// All stores of the server have failed, for these reasons, so the process ends.
     End(Vec<String>),
@@ -112,11 +112,11 @@ pub struct Reminder(Option<(Time, Span)>);
 
 /// Pause before a lasting condition is logged again, in milliseconds. It doubles each time.
 const AGAIN_MS: u64 = 10_000;
-/// Maximum of this pause, in milliseconds.
+/// Maximum interval between log messages about a lasting condition, in milliseconds.
 const AGAIN_MS_MAX: u64 = 600_000;
 
 impl Reminder {
-    /// The condition holds. Returns whether to log it now.
+    /// Called while the condition holds. Returns whether to log it now.
     pub fn is_due(&mut self, now: Time) -> bool {
         let pause = match self.0 {
             Some((at, _)) if now < at => return false,
@@ -127,7 +127,7 @@ impl Reminder {
         true
     }
 
-    /// The condition has ended.
+    /// Resets the backoff once the condition has ended.
     pub fn reset(&mut self) {
         self.0 = None;
     }

@@ -1,4 +1,4 @@
-//! Coded chunks. A strip is stored like a sealed chunk with a handle of its own, so checkpoints, the scrub and removals
+//! Erasure-coded chunks. A strip is stored like a sealed chunk with a handle of its own, so checkpoints, the scrub and removals
 //! treat it like a replica. It never changes, and has no primary, epochs or takeovers.
 //!
 //! This folder owns what else a store knows of coded chunks: which of them it serves, the reads that need other stores,
@@ -32,10 +32,10 @@ use reports::Reports;
 use std::collections::{BTreeMap, VecDeque};
 use std::num::NonZeroU32;
 
-/// A job that waits for something looks again after this time, in milliseconds.
+/// Polling interval of a job that is waiting, in milliseconds.
 const POLL_MS: u64 = 20;
 
-/// All that a store does with coded chunks.
+/// A store's state for erasure-coded chunks.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Strips {
     memberships: Memberships,
@@ -48,7 +48,7 @@ pub(crate) struct Strips {
     to_itself: VecDeque<(StripMessage, Bytes)>,
 }
 
-/// What a conversion or build may use.
+/// The parts of the node that a conversion or build borrows.
 struct Env<'a> {
     gathers: &'a mut Gathers,
     reports: &'a mut Reports,
@@ -74,7 +74,8 @@ impl Env<'_> {
     }
 }
 
-/// Has this store take over as the primary of a chunk with replicas. Returns whether it has done so in this epoch.
+/// Starts this store's takeover as the primary of a replicated chunk. Returns whether it is complete in this
+/// epoch.
 fn take_over(handle: ChunkHandle, epoch: Epoch, Env { chunks, cx, .. }: &mut Env) -> bool {
     cx.tombstones.of(handle) <= epoch
         && cx.in_session().is_some()
@@ -93,7 +94,8 @@ impl Strips {
         handler(conversions.get_mut(&handle), builds.get_mut(&handle), &mut env);
     }
 
-    /// Passes on the results of the last event, and returns whether there were any. The node calls this until there are none.
+    /// Dispatches one loopback message or completed gather. Returns false if there was none. The node calls
+    /// this in a loop.
     pub fn deliver(&mut self, chunks: &mut Chunks, cx: &mut Context) -> bool {
         if let Some((message, data)) = self.to_itself.pop_front() {
             self.on_message(cx.id, message, data, chunks, cx);
@@ -104,7 +106,7 @@ impl Strips {
         match ended.purpose {
             GatherFor::Client(number) => {
                 if ended.result.is_err() {
-                    // Strips may have moved to other stores.
+                    // Invalidate the cached configuration: strips may have moved to other stores.
                     self.memberships.end_before(handle, Epoch::DELETED);
                 }
                 self.reads.on_gathered(number, ended, &mut self.gathers, chunks, cx)
@@ -158,12 +160,10 @@ impl Strips {
         None
     }
 
-    /// See `Memberships::confirm`.
     pub fn confirm(&mut self, config: CodedConfig, cx: &Context) -> bool {
         self.memberships.confirm(config, cx)
     }
 
-    /// See `Memberships::on_answer`.
     pub fn on_answer(
         &mut self,
         query: (ChunkHandle, NonZeroU32),
@@ -189,7 +189,8 @@ impl Strips {
         self.builds.len()
     }
 
-    /// Takes the list of this store's parts in all jobs. A part that is no longer in it has ended.
+    /// Applies the masters' complete list of this store's job assignments, and aborts those that are no
+    /// longer listed.
     pub fn on_jobs(&mut self, parts: Vec<JobPart>, chunks: &mut Chunks, cx: &mut Context) {
         self.reports.forget_old(cx.now);
         let (mut conversions, mut builds) =
@@ -243,7 +244,7 @@ impl Strips {
         }
     }
 
-    /// It has been read back.
+    /// Passes a fragment that was read back for verification to its build.
     pub fn on_read_back(
         &mut self,
         (handle, number): (ChunkHandle, u64),
@@ -287,7 +288,8 @@ impl Strips {
                 };
                 let own = chunks.get(strip).and_then(|own| own.state.label.as_ref());
                 if found.is_none() && own.is_none_or(|own| own.epoch < label) {
-                    // Clients never ask for parity. The masters know whether this store should have the strip.
+                    // Report the missing strip here, since no client read would reveal missing parity. The
+                    // masters know whether this store should have it.
                     self.reports.missing(strip, cx);
                 }
                 match found.filter(|(own, _)| offset + len <= own.strip_bytes()) {
@@ -331,7 +333,7 @@ impl Strips {
         }
     }
 
-    /// This store has read a range for a request with this number.
+    /// Passes the result of a local read to the gather with this number.
     pub fn on_read(
         &mut self,
         (number, position): (u64, usize),
@@ -342,7 +344,7 @@ impl Strips {
         self.gathers.on_read(number, position, read, chunks, cx);
     }
 
-    /// A range has not come in time.
+    /// Handles the timeout of a gather.
     pub fn on_gather_timer(&mut self, number: u64, chunks: &Chunks, cx: &mut Context) {
         self.gathers.on_timer(number, chunks, cx);
     }
@@ -353,7 +355,7 @@ impl Strips {
     }
 }
 
-/// The configuration with which a strip or replica is stored. `None` if the masters' instruction is not sound.
+/// The configuration with which a strip or replica is stored. `None` if the masters' instruction is invalid.
 fn config_of(
     (handle, epoch): (ChunkHandle, Epoch),
     members: Vec<StoreId>,

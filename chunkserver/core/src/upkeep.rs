@@ -16,7 +16,7 @@ pub(crate) use inventory::{Answer, Inventory};
 pub(crate) use mover::Mover;
 pub(crate) use scrub::Scrub;
 
-/// The state of that work.
+/// The state of a store's background tasks.
 #[derive(Clone, Debug)]
 pub(crate) struct Upkeep {
     pub checkpoint: Checkpoint,

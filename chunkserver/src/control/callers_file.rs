@@ -1,5 +1,5 @@
-//! The members in the latest list of callers, in each data directory. If the masters have to be recovered from an old
-//! state, stores tell them the list: who was removed since then shall stay removed.
+//! Saves the latest access list in each data directory. If the masters are recovered from an old state,
+//! stores report the list to them, so that certificates revoked since then stay revoked.
 
 use crate::control::certificate::{ASK_LIMIT, in_data_directories};
 use crate::control::{Server, ask};
@@ -9,13 +9,11 @@ use common::wire::chunk_master::StoreRequest;
 use common::{ClientNumber, ServerId};
 use serde::{Deserialize, Serialize};
 
-/// Name of the file.
 const FILE: &str = "callers.toml";
 
-/// The members in the latest list of callers, as this file stores them.
+/// The part of the latest access list that `callers.toml` stores.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownCallers {
-    /// The version of the list.
     version: u64,
     /// The clients with a certificate.
     clients: Vec<u32>,
@@ -34,7 +32,7 @@ impl From<&AccessList> for KnownCallers {
 }
 
 impl KnownCallers {
-    /// The messages that tell the list to the masters, from the store with this uuid.
+    /// Splits the list into report messages from the store with this uuid.
     fn reports(&self, uuid: u128) -> Vec<StoreRequest> {
         let (clients, removed) =
             (self.clients.chunks(REPORTED_MEMBERS_MAX), self.removed.chunks(REPORTED_MEMBERS_MAX));
@@ -57,7 +55,7 @@ pub async fn save(server: &Server, callers: KnownCallers) -> anyhow::Result<()> 
     in_data_directories(server, move |dir| write_small(dir, FILE, &text)).await
 }
 
-/// Tells masters that are being recovered the latest list that this server knows.
+/// Sends this server's latest access list to masters that are being recovered.
 pub async fn report(server: &Server, uuid: u128) {
     let read = |dir: &std::path::Path| {
         let text = std::fs::read_to_string(dir.join(FILE))?;

@@ -1,4 +1,4 @@
-//! Follows rotations of the authority. The server gets a certificate of the new authority as soon as there is one,
+//! Follows rotations of the certificate authority. The server gets a certificate of the new authority as soon as there is one,
 //! and ends trust in the earlier one after the masters have done so.
 
 use crate::control::{Server, callers_file, enrolment};
@@ -15,7 +15,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
-/// The masters are asked after each change that they report, and after this time.
+/// Interval between checks of the certificate while the masters report no change.
 pub const PERIOD: Duration = Duration::from_secs(3600);
 /// Pause before another attempt.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -32,7 +32,7 @@ const SETTLE: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 3000 
 pub async fn follow(server: &Server) -> Infallible {
     let (mut problem, mut saved) = (Reminder::default(), None);
     if server.own.copy().is_some() {
-        // The first list of callers comes with the first lease.
+        // Wait for the first access list, which comes with the first lease.
         server.access_changed.notified().await;
     }
     loop {
@@ -73,7 +73,7 @@ pub async fn renew(server: &Server, copy: &CredentialCopy) -> anyhow::Result<()>
     let (der, trusted) = certify(server).await?;
     let file = CredentialFile::parse(&copy.latest.text).map_err(anyhow::Error::msg)?;
     if file.authority == trusted {
-        // A disk that was away may have an old copy. A new one may have no store yet, and gets its copy later.
+        // A disk that was offline may have an old copy. A new one may have no store yet, and gets its copy later.
         if let Err(error) = save(server, copy).await {
             tracing::debug!(%error, "the copies of the credential were not compared");
         }
@@ -124,7 +124,7 @@ fn renewed(
     Ok(CredentialCopy { latest: with(&copy.latest, trusted, Some(der))?, earlier, written: None })
 }
 
-/// The file with other trusted authorities, and with another certificate if there is one.
+/// A copy of the credential file with these trusted authorities, and with the certificate `der` if given.
 fn with(of: &CredentialText, trusted: &[String], der: Option<&[u8]>) -> anyhow::Result<CredentialText> {
     let file = CredentialFile::parse(&of.text).map_err(anyhow::Error::msg)?;
     let text = toml::to_string(&file.renewed(trusted.to_vec(), der)).context("encode the credential")?;
@@ -135,7 +135,7 @@ fn with(of: &CredentialText, trusted: &[String], der: Option<&[u8]>) -> anyhow::
 pub async fn replace(server: &Server, copy: CredentialCopy) -> anyhow::Result<()> {
     save(server, &copy).await?;
     server.own.set(copy);
-    // Only then do the masters see the new certificate.
+    // The masters see the new certificate only on new connections.
     server.masters.reconnect();
     server.sessions.reconnect();
     Ok(())
@@ -147,7 +147,7 @@ async fn save(server: &Server, copy: &CredentialCopy) -> anyhow::Result<()> {
     in_data_directories(server, move |dir| credential::save(dir, &copy)).await.context("save the credential")
 }
 
-/// Does the same in all data directories with a store, and returns the first result. One success is enough, since
+/// Runs `work` in parallel in all data directories with a store, and returns the first result. One success is enough, since
 /// another directory may be on a disk that hangs.
 pub async fn in_data_directories<T: Send + 'static>(
     server: &Server,

@@ -1,5 +1,5 @@
-//! Tells the masters on which host, directory and disk a store is, for administrators who look for a disk, and
-//! which label it has.
+//! Reports a store's label to the masters, and its host, directory and device, so that administrators can
+//! find the disk.
 
 use crate::control::{ask, rules};
 use crate::directory::Meta;
@@ -17,7 +17,8 @@ const LIMIT: Duration = Duration::from_secs(5);
 /// new enough build.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(60));
 
-/// The longest pause for a label, since policies cannot use the store without it.
+/// Maximum retry interval for the report of a label. It is short, since policies cannot use the store without
+/// its label.
 const LABEL_PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// Sends the details once. Masters of earlier builds do not understand the request, so this asks for their
@@ -38,7 +39,8 @@ pub async fn tell(masters: &Masters, meta: &Meta, dir: &Path) {
     }
 }
 
-/// Sends the label of a store once. Masters of an earlier version have none on record, so they need not hear that it has none.
+/// Reports the store's label, with retries. An empty label is not sent to masters whose version has no
+/// labels.
 pub async fn tell_label(masters: &Masters, store: StoreId, label: String) -> Infallible {
     let (has_label, request, mut pause) = (!label.is_empty(), StoreRequest::Label { store, label }, PAUSE.0);
     loop {

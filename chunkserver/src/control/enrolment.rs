@@ -14,19 +14,20 @@ use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// How often to ask whether the masters can send lists of callers. They can when all of them have been upgraded.
+/// How often to ask whether the masters can send access lists. They can when all of them have been upgraded.
 const LOOK: Duration = Duration::from_secs(5);
 
-/// Requests a certificate if the cluster is permissive. Otherwise, finds out whether the masters could say that it is.
-/// Returns how long to wait if they report no change.
+/// Requests a certificate if the cluster is permissive. Otherwise checks whether the masters support access
+/// lists, which announce that mode. Returns the time until the next check.
 pub async fn look(server: &Server) -> anyhow::Result<Duration> {
     if server.own.is_permissive() {
         enroll(server).await?;
     } else if !server.has_access_lists.load(Ordering::Relaxed) {
-        // Any master may answer this, so it must not count as the leader for other requests.
+        // Use a separate connection: any master may answer a status request, and must not then be taken for
+        // the leader.
         let (cluster, addrs) = (server.masters.cluster(), server.config.masters.clone());
         let masters = credential::masters(cluster, Credentials::default(), addrs);
-        // The stores log it if no master answers.
+        // A timeout needs no log message here, since the stores log that no master answers.
         if !rules(&masters, Instant::now() + ASK_LIMIT)
             .await
             .is_some_and(|rules| rules.has(Feature::Certificates))

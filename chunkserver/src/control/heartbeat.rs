@@ -26,9 +26,9 @@ use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-/// While a disk is late, the store is checked again after this time.
+/// Interval between health checks while a disk operation is overdue.
 pub const LATE_LOOK: Duration = Duration::from_millis(50);
-/// After a checkpoint, look for empty pages of the heap only if the log had more than this many bytes.
+/// After a checkpoint, trim the heap only if the log had more than this many bytes.
 const GIVEN_BACK_FROM: u64 = 16 * 1024 * 1024;
 
 /// The lease of a store, and what is needed to renew it.
@@ -44,7 +44,8 @@ pub struct Lease<'a> {
     pub failed: &'a Mutex<Option<String>>,
     /// Makes the next heartbeat go out at once.
     pub early: &'a Notify,
-    /// Whether the masters accept late fields. The first heartbeat tries them, or the store would serve without the fences.
+    /// Whether the masters decode the trailing fields that newer versions added (`Late`). The first heartbeat
+    /// tries them, or the store would serve without the fences.
     pub takes_late_fields: &'a AtomicBool,
 }
 
@@ -53,10 +54,10 @@ pub struct Lease<'a> {
 struct Known {
     /// The stores in the store table that are not declared lost.
     stores: Vec<u32>,
-    /// Versions of the table of stores and of the list of callers.
+    /// Versions of the table of stores and of the access list.
     table: u64,
     access: u64,
-    /// Removals that were carried out.
+    /// Durable replica removals that the next heartbeat confirms.
     removals: Vec<ReplicaRemoval>,
     fences: EnforcedFences,
 }
@@ -160,7 +161,8 @@ impl Lease<'_> {
         }
     }
 
-    /// Takes the tables out of an answer, and returns the rest for the shard. `None` if the lease is not renewed.
+    /// Applies the store table and access list of a heartbeat's reply, and returns the rest for the shard.
+    /// `None` if the lease is not renewed.
     fn read_answer(
         &self,
         answer: Result<StoreReply, Unanswered>,
@@ -244,7 +246,7 @@ impl Lease<'_> {
     async fn end_if_failed(&self) -> anyhow::Result<()> {
         let why = self.failed.lock().expect("never poisoned").clone();
         let Some(why) = why else { return Ok(()) };
-        // The last report counts the error.
+        // Fetch a last report, so that the metrics include the disk error.
         if let Some(report) = probe(self.shard).await {
             let capacity = self.shard.share.capacity(&report.stats);
             self.server.monitor.on_report(self.shard.index, report, capacity);
@@ -281,7 +283,8 @@ impl Lease<'_> {
         true
     }
 
-    /// Has the masters end the lease, which is over here. Then the store refuses everything that waits for it.
+    /// Asks the masters to end the lease, which has already ended locally. Then the store refuses all waiting
+    /// requests.
     async fn end_at_masters(&self, limit: Duration) {
         let (store, session) = (self.store, self.session);
         let _ = ask(&self.server.sessions, &StoreRequest::OutOfService { store, session }, limit).await;
@@ -313,11 +316,12 @@ fn is_undecodable(answer: &Result<StoreReply, Unanswered>) -> bool {
     matches!(answer, Err(Unanswered::Refused(refusal)) | Ok(StoreReply::Refused { refusal, .. }) if refusal.code == Code::BadBody)
 }
 
-/// Whether the store may renew its lease, as last logged. A late disk is checked 20 times a second.
+/// The last logged result of `Health::may_renew`. It suppresses repeated messages, since a stalled disk is
+/// checked 20 times a second.
 struct Fitness(Result<(), Unfit>);
 
 impl Fitness {
-    /// What to log: the present fitness, if it has changed.
+    /// Returns the current result if it differs from the last logged one.
     fn news(&mut self, health: Health) -> Option<Result<(), Unfit>> {
         let now = health.may_renew();
         (std::mem::replace(&mut self.0, now) != now).then_some(now)
@@ -329,7 +333,7 @@ pub async fn probe(shard: &ShardHandle) -> Option<Report> {
     probe_through(&shard.to).await
 }
 
-/// The same for a task that has only the shard's channel.
+/// Like `probe`, for a task that has only the shard's channel.
 pub async fn probe_through(to: &mpsc::UnboundedSender<ToShard>) -> Option<Report> {
     let (answer, report) = oneshot::channel();
     to.send(ToShard::Probe(answer)).ok()?;

@@ -21,7 +21,7 @@ const RULES_PAUSE: Duration = Duration::from_secs(1);
 const UNKNOWN_PAUSE: Duration = Duration::from_secs(60);
 
 /// Reports the load of a store as long as it has this lease. `index` is its position in the configuration. If masters
-/// of an earlier build have refused a heartbeat with late fields, it also finds out when all of them accept these.
+/// of an earlier build have refused a heartbeat with newer trailing fields (`Late`), it also finds out when all of them accept these.
 pub async fn report(
     server: &Server,
     index: usize,
@@ -31,7 +31,8 @@ pub async fn report(
     let mut pause = EVERY;
     loop {
         let until = Instant::now() + pause;
-        // Heartbeats need this soon: until then, the store gets no fences, and no part in the jobs for coded chunks.
+        // Poll the masters' version often: until heartbeats carry the newer fields, the store gets no fences
+        // and no erasure-coding jobs.
         while Instant::now() < until {
             if !takes_late_fields.load(Ordering::Relaxed)
                 && let Some(rules) = rules(&server.masters, Instant::now() + LIMIT).await
@@ -56,7 +57,7 @@ pub async fn report(
         }
         let requests = server.monitor.slow_requests(index);
         if !requests.is_empty() {
-            // If the masters do not answer, these are lost, which harms nothing.
+            // Best effort: the list of slow requests is only diagnostic.
             let _ = ask(&server.masters, &StoreRequest::SlowRequests { store, requests }, LIMIT).await;
         }
     }

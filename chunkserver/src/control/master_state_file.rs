@@ -16,7 +16,7 @@ use tokio::task::JoinHandle;
 const WRITE_EVERY: Duration = Duration::from_secs(60);
 /// How often the masters' log is checked, and the time limit for a response.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// Masters of an earlier build do not know this request. How often to check whether they do by now.
+/// How often to check whether masters of an earlier build support `CheckLog` by now.
 const RULES_EVERY: Duration = Duration::from_secs(5);
 
 #[derive(Default, Serialize, Deserialize)]
@@ -30,19 +30,18 @@ struct StateFileContent {
     addrs: MasterAddrs,
 }
 
-/// Addresses of masters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MasterAddrs {
-    /// Those in the chunkserver's configuration.
+    /// The addresses in the chunkserver's configuration.
     configured: Vec<String>,
-    /// Those of all masters, as the leader has last named them.
+    /// The addresses of all masters, as the leader last reported them.
     masters: Vec<String>,
 }
 
 impl MasterAddrs {
-    /// The masters of which the store in this directory has heard. If somebody has changed those in the configuration
-    /// since, there are none: the new ones alone count.
+    /// The masters' addresses saved in this directory. Empty if the configured addresses have changed since,
+    /// so that only the new ones are used.
     pub fn heard(dir: &Path, configured: &[String]) -> Vec<String> {
         let MasterAddrs { configured: before, masters } = read(dir).addrs;
         if before == configured { masters } else { vec![] }
@@ -129,7 +128,7 @@ impl MasterStateFile {
         false
     }
 
-    /// Compares a renewal of the lease with the newest known state. Returns false if theirs is older.
+    /// Compares a renewal of the lease with the newest known state. Returns false if the masters' state is older.
     pub fn accept_renewal(&mut self, session: SessionId, next_chunk: ChunkHandle) -> bool {
         let is_newer = self.accept_numbers(session, next_chunk);
         if is_newer {
@@ -198,7 +197,7 @@ impl MasterStateFile {
             copy of its directory. Stop it, and start it from the newest, or recover it (docs/backup.md)");
     }
 
-    /// Writes the file now, or if that was long ago.
+    /// Writes the file if `now` is set or `WRITE_EVERY` has passed, unless a write is in progress.
     fn write_if_due(&mut self, now: bool) {
         let is_due = now || self.at.elapsed() >= WRITE_EVERY;
         if is_due && self.writing.as_ref().is_none_or(JoinHandle::is_finished) {
@@ -221,7 +220,7 @@ impl MasterStateFile {
         }));
     }
 
-    /// The store stops. Writes everything that is known.
+    /// Flushes the latest state to the file when the store stops.
     pub async fn close(mut self) {
         for _ in 0..2 {
             if let Some(writing) = self.writing.take() {

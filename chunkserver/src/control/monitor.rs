@@ -17,25 +17,23 @@ use std::time::{SystemTime, UNIX_EPOCH};
 /// A store, as far as the control thread knows.
 #[derive(Clone, Copy, Default)]
 struct StoreView {
-    /// Its id, from its first registration on.
     id: Option<StoreId>,
-    /// Its last lease.
+    /// The store's last lease.
     session: SessionId,
-    /// Until when it has a lease.
+    /// When the store's lease expires.
     leased_until: Time,
-    /// Leases that have ended against its will.
+    /// Number of times that the store has lost its lease.
     leases_lost: u64,
-    /// Whether its directory could not be opened, or its disk has failed.
+    /// Whether the store's directory could not be opened, or its disk has failed.
     has_failed: bool,
-    /// Bytes that it may use.
+    /// Bytes that the store may use.
     capacity: u64,
-    /// Its last report.
     report: Option<Report>,
-    /// When the scrub last had read all data.
+    /// When the last complete scrub ended.
     scrubbed: Option<SystemTime>,
     /// The time of a scrub that is recorded in the store's directory.
     scrub_recorded: Option<SystemTime>,
-    /// The number of slow requests that the masters know.
+    /// The number of slow requests already reported to the masters.
     slow_known: u64,
 }
 
@@ -43,7 +41,7 @@ struct StoreView {
 pub struct Monitor(Mutex<Vec<StoreView>>);
 
 impl Monitor {
-    /// For this many stores, none of which is open yet.
+    /// A monitor for this many stores, none of which is open yet.
     pub fn new(stores: usize) -> Monitor {
         Monitor(Mutex::new(vec![StoreView::default(); stores]))
     }
@@ -52,16 +50,16 @@ impl Monitor {
         change(&mut self.0.lock().expect("never poisoned")[store]);
     }
 
-    /// A store was opened. The scrub had last read all its data at this time.
+    /// Records that a store was opened, and when its last complete scrub ended.
     pub fn on_opened(&self, store: usize, scrubbed: SystemTime) {
         self.change(store, |view| {
             (view.scrubbed, view.scrub_recorded) = (Some(scrubbed), Some(scrubbed));
-            // The counters begin again.
+            // Discard the old report, since the counters restart from 0.
             view.report = None;
         });
     }
 
-    /// When the scrub last had read all data, if the store's directory should get that time now.
+    /// The time of the last complete scrub, if it is due to be saved in the store's directory.
     pub fn scrub_to_record(&self, store: usize) -> Option<SystemTime> {
         let view = &mut self.0.lock().expect("never poisoned")[store];
         let (recorded, scrubbed) = (view.scrub_recorded?, view.scrubbed?);
@@ -102,7 +100,7 @@ impl Monitor {
         });
     }
 
-    /// A store has reported.
+    /// Saves a store's latest report, and the time if it shows another completed scrub.
     pub fn on_report(&self, store: usize, report: Report, capacity: u64) {
         self.change(store, |view| {
             let scrubs = view.report.map_or(0, |last| last.stats.scrubs);
@@ -138,7 +136,7 @@ impl Monitor {
         self.0.lock().expect("never poisoned").clone()
     }
 
-    /// Whether every store serves whose disk works.
+    /// Checks that every store with a working disk has a lease.
     ///
     /// # Errors
     /// The text names those that do not.
@@ -162,7 +160,7 @@ impl Monitor {
     fn export(&self, page: &mut Page) {
         let now = now();
         for store in self.stores() {
-            // Before its first registration, a store has no name.
+            // Before its first registration, a store has no id to label its metrics with.
             let (Some(id), Some(report)) = (store.id, store.report) else { continue };
             let id = id.to_string();
             page.add(&STORE_IN_SESSION, &[&id], u8::from(store.leased_until > now));
@@ -220,7 +218,7 @@ fn export(page: &mut Page, id: &str, report: &Report) {
     }
 }
 
-/// The part of the figures that is in a report.
+/// Extracts the load figures from a shard's report.
 fn figures(report: &Report) -> StoreFigures {
     let Report { stats, counters, .. } = report;
     StoreFigures {

@@ -1,5 +1,5 @@
-//! A disk that comes from another machine. It has the credential of the chunkserver that used it before, and
-//! with that its store is passed on to this one.
+//! Adopts a disk from another machine. The disk holds the credential of its former chunkserver, which
+//! authorises the transfer of its store to this one.
 
 use crate::control::Server;
 use crate::directory::credential;
@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 /// How long the masters have to answer.
 const LIMIT: Duration = Duration::from_secs(5);
 
-/// Has the masters pass a store on to this chunkserver. Returns whether it can register now; it cannot if its
-/// disk does not have the credential of another chunkserver.
+/// Asks the masters to transfer a store to this chunkserver. Returns false if its disk does not hold the
+/// credential of another chunkserver.
 pub async fn take_over(server: &Server, shard: &ShardHandle) -> anyhow::Result<bool> {
     let (Some(own), Some(former)) = (server.own.copy(), credential::read(&shard.path)?) else {
         return Ok(false);

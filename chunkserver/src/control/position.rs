@@ -84,7 +84,7 @@ impl PositionReports {
         loop {
             let next = tokio::time::sleep(Duration::from_millis(POSITION_EVERY_MS));
             if self.report(masters).await && std::mem::take(&mut self.accepts_loss) {
-                // The file must not cover a later loss.
+                // Delete the marker file, so that it does not also accept a future loss.
                 let file = self.dir.join(ACCEPT_LOSS_FILE);
                 tokio::task::spawn_blocking(move || {
                     if let Err(error) = std::fs::remove_file(&file) {
@@ -101,7 +101,7 @@ impl PositionReports {
         let _ = tokio::time::timeout(LAST_REPORT_LIMIT, self.report(masters)).await;
     }
 
-    /// Returns whether the masters have the present position now.
+    /// Reports the log position if it has changed. Returns whether the masters have recorded it.
     async fn report(&mut self, masters: &Masters) -> bool {
         let Some(lease) = self.lease else { return false };
         let Some(report) = probe_through(&self.to).await else { return false };

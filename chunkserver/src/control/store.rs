@@ -82,7 +82,7 @@ pub async fn store(
     if outcome.is_ok() {
         positions.close(&server.masters).await;
     }
-    // If the shard has ended by itself, nobody receives this.
+    // The send fails only if the shard has already ended.
     let _ = shard.to.send(ToShard::Stop);
     // A write to a disk that has failed may take for ever.
     if outcome.is_ok() {

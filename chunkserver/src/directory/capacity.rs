@@ -1,4 +1,4 @@
-//! The capacity of a store. It can change without the store's doing, since others may use the same disk.
+//! The capacity of a store. It can change at any time, since other programs may use the same disk.
 
 use crate::directory::DataDir;
 use crate::io::disk::room;

@@ -26,9 +26,7 @@ pub const NEW_FILE: &str = "credential-new.toml";
 /// The text of a credential file, and what it says.
 #[derive(Clone)]
 pub struct CredentialText {
-    /// The content of the file.
     pub text: String,
-    /// The parsed content.
     pub credential: Arc<Credential>,
 }
 
@@ -38,9 +36,9 @@ pub struct CredentialCopy {
     /// The latest certificate. The masters must see it before trust in the earlier authority can end.
     pub latest: CredentialText,
     /// The certificate of the earlier authority, during a rotation. Clients and other stores see it until the
-    /// rotation has ended, because those that were away do not know the latest authority yet.
+    /// rotation has ended, because those that were offline do not know the latest authority yet.
     pub earlier: Option<CredentialText>,
-    /// When it was written.
+    /// Modification time of the credential file.
     pub written: Option<SystemTime>,
 }
 
@@ -74,9 +72,9 @@ pub fn read(dir: &Path) -> anyhow::Result<Option<CredentialCopy>> {
         anyhow!("{path} is damaged ({why}); put back a copy from another data directory of this server")
     })?;
     let earlier = std::fs::read_to_string(dir.join(EARLIER_FILE)).ok();
-    // Without it, only clients that were away are affected.
+    // Ignore a damaged earlier certificate: only clients that were offline during the rotation need it.
     let earlier = earlier.and_then(|text| CredentialText::parse(text).ok());
-    // If the server has joined again, the file can be left from its former number, which may have been removed.
+    // If the server has joined again, the file can be left from its former server id, which may have been removed.
     let owner = |text: &CredentialText| (text.credential.principal(), text.credential.key());
     let earlier = earlier.filter(|earlier| owner(earlier) == owner(&latest));
     let written = std::fs::metadata(&path).and_then(|file| file.modified()).ok();
@@ -127,7 +125,7 @@ pub struct OwnCredential {
 }
 
 impl OwnCredential {
-    /// With this copy from a data directory.
+    /// Starts with the credential that was read from a data directory, if any.
     pub fn new(copy: Option<CredentialCopy>) -> OwnCredential {
         let own = OwnCredential::default();
         if let Some(copy) = copy {
@@ -153,14 +151,13 @@ impl OwnCredential {
         self.to_masters.plain() == Plain::Used
     }
 
-    /// Sets it.
     pub fn set_permissive(&self, is_permissive: bool) {
         let plain = if is_permissive { Plain::Used } else { Plain::Refused };
         self.to_masters.set_plain(plain);
         self.to_others.set_plain(plain);
     }
 
-    /// Has the stores end connections with certificates of authorities that are no longer trusted.
+    /// Makes the stores close connections with certificates of authorities that are no longer trusted.
     pub fn end_trust(&self) {
         self.trust_ended.send_replace(());
     }

@@ -1,4 +1,4 @@
-//! When the scrub last had read all data of a store. The file `scrubbed` in the store's directory has this time as its
+//! The time of a store's last complete scrub. The file `scrubbed` in the store's directory has this time as its
 //! modification time, so that it survives restarts.
 
 use crate::io::disk::own_file;

@@ -14,13 +14,13 @@ use std::time::{Duration, Instant};
 
 /// Maximum number of buffers for whole fragments that a thread keeps for reuse.
 const POOLED_MAX: usize = 128;
-/// Those that were not needed for this long are freed, since each can keep a whole area.
+/// Pooled buffers that were unused for this long are freed, since each can pin a whole huge page.
 const UNUSED_MAX: Duration = Duration::from_secs(5);
 /// A request for more bytes than this gets the buffer of a whole fragment.
 const POOLED_FROM: usize = PIECE_BYTES_MAX / 4 * 3;
 /// Smaller buffers are kept for reuse if they have at most this many blocks.
 const SMALL_BLOCKS: usize = 16;
-/// Maximum number of buffers that are kept of each such size. Most log batches use them.
+/// Maximum number of pooled buffers of each small size. Most log batches use them.
 const SMALL_MAX: usize = 4;
 
 /// Buffers for whole fragments lie together in huge pages of this size: the kernel looks up each page of a buffer for every
@@ -36,7 +36,7 @@ struct Area(NonNull<u8>);
 
 // SAFETY: only the buffers use the memory, each its own part.
 unsafe impl Send for Area {}
-// SAFETY: the same.
+// SAFETY: an `Area` gives no access to its memory; only the buffers do, each to its own part.
 unsafe impl Sync for Area {}
 
 impl Area {
@@ -52,7 +52,7 @@ impl Area {
         }
         let area = Arc::new(Area(start));
         (0..AREA_BYTES / PIECE_BYTES_MAX).map(move |n| AlignedBuf {
-            // SAFETY: it lies within the area.
+            // SAFETY: the offset lies within the area.
             ptr: unsafe { start.add(n * PIECE_BYTES_MAX) },
             capacity: PIECE_BYTES_MAX,
             area: Some(area.clone()),
@@ -73,7 +73,7 @@ impl Drop for Area {
 /// Buffers that are kept for reuse.
 struct Pool {
     pieces: Vec<AlignedBuf>,
-    /// How many of them, from the first on, were not needed since `counted`.
+    /// How many buffers at the start of `pieces` have been unused since `counted`.
     unused: usize,
     counted: Option<Instant>,
     /// The list at index `n` contains buffers of `n + 1` blocks.
@@ -170,7 +170,6 @@ impl AlignedBuf {
         });
     }
 
-    /// Pointer to the first byte.
     pub fn as_mut_ptr(&mut self) -> *mut u8 {
         self.ptr.as_ptr()
     }

@@ -28,7 +28,7 @@ const NO_FILES_PAUSE: Duration = Duration::from_millis(200);
 /// Pause before another attempt to write a checkpoint when the disk was full.
 const NO_ROOM_PAUSE: Duration = Duration::from_secs(1);
 
-/// The means of moving data.
+/// The backend for disk and network I/O.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Engine {
     /// io_uring, through tokio-uring.
@@ -147,7 +147,7 @@ impl Disk {
     async fn open(&self, file: FileRef) -> io::Result<Rc<Open>> {
         loop {
             match self.try_open(file) {
-                // Many connections can cause this. The disk and its data are intact. If it lasts, the disk
+                // Retry: many connections can exhaust the descriptors. The disk and its data are intact. If it lasts, the disk
                 // seems to hang, and the store has no lease until it is over.
                 Err(error) if are_none_left(&error) => {
                     let path = path_of(&self.dir, file);
@@ -296,8 +296,8 @@ fn is_checkpoint(file: FileRef) -> bool {
     matches!(file, FileRef::Checkpoint(_))
 }
 
-/// Whether a disk does not count as hung if this operation takes long: allocation and release of segments,
-/// and checkpoints.
+/// Whether this operation may take long without the disk counting as hung: allocation and release of
+/// segments, and checkpoints.
 pub fn may_wait(op: &DiskOp) -> bool {
     is_checkpoint(op.file) || matches!(op.kind, DiskKind::Allocate { .. } | DiskKind::Release)
 }

@@ -37,7 +37,7 @@ fn new_ring(has_single_issuer: bool) -> std::io::Result<tokio_uring::Runtime> {
 
 /// Creates a ring like that of a store, and removes it again.
 pub fn check_ring() -> std::io::Result<()> {
-    // The caller may be in a runtime, where no other one can end.
+    // Use a new thread: the caller may be inside a tokio runtime, where another runtime cannot be dropped.
     let made = std::thread::spawn(|| as_the_kernel_can(new_ring).map(drop));
     made.join().unwrap_or_else(|_| Err(std::io::Error::other("the thread that tried it has panicked")))
 }

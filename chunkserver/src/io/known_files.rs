@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-/// How often the directory is compared with what it had.
+/// Interval between checks of the directory against the expected files.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
 /// A file as it is in the directory.
@@ -20,7 +20,7 @@ struct Found {
     bytes: u64,
 }
 
-/// What a file must be like.
+/// The expected inode and minimum size of a file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Known {
     /// `None` as long as the store has not succeeded in creating the file.
@@ -32,7 +32,7 @@ struct Known {
 }
 
 impl Known {
-    /// What has happened to the file, if it is not as it must be.
+    /// Describes how the file differs from the expectation, if it does.
     fn harm(&self, found: Option<&Found>) -> Option<&'static str> {
         let inode = self.inode?;
         match found.filter(|found| found.inode == inode) {
@@ -45,7 +45,7 @@ impl Known {
 const GONE: &str = "deleted, moved or replaced";
 
 /// The files that a store needs at its next start. It never deletes or replaces any of them, except `meta.toml`, and
-/// shortens them only within `resize`. Clones share their knowledge.
+/// shortens them only within `resize`. Clones share their state.
 #[derive(Clone)]
 pub struct KnownFiles {
     dir: PathBuf,
@@ -53,12 +53,11 @@ pub struct KnownFiles {
 }
 
 impl KnownFiles {
-    /// The files of the store in this directory. The first look finds them.
+    /// The files of the store in this directory. The first check finds them.
     pub fn new(dir: PathBuf) -> KnownFiles {
         KnownFiles { dir, files: Arc::default() }
     }
 
-    /// The store's directory.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
@@ -91,7 +90,8 @@ impl KnownFiles {
         how(self.files().entry(path.into()).or_default());
     }
 
-    /// Says which file is no longer as it was. If there is none, remembers the new files and lengths.
+    /// Returns a message about the first lost or truncated file. If there is none, records the new files and
+    /// lengths.
     fn look(&self) -> io::Result<Option<String>> {
         let loss = |path: &Path, harm| Some(format!("{} was {harm} while the store ran", path.display()));
         let before = self.files().clone();
@@ -135,7 +135,7 @@ impl KnownFiles {
                 return std::future::pending().await;
             };
             match looked {
-                // This is repeated, since a store hears nothing before its first lease.
+                // Report the loss at every check, since a shard ignores events before its first lease.
                 Ok(Some(why)) => on_lost(why),
                 Ok(None) => has_warned = false,
                 // The store stays in service: if its disk has failed, its next operation reports that.

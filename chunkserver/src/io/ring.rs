@@ -94,7 +94,7 @@ struct Message {
     data: Vec<Bytes>,
 }
 
-/// Sends these bytes, or only the first of them. Returns how many.
+/// Sends the buffers, possibly only in part. Returns the number of bytes sent, and the buffers.
 pub async fn send<F: AsRawFd + 'static>(sock: Rc<F>, data: Vec<Bytes>) -> (io::Result<usize>, Vec<Bytes>) {
     let part = |b: &Bytes| libc::iovec { iov_base: b.as_ptr() as *mut _, iov_len: b.len() };
     let mut iov: Vec<libc::iovec> = data.iter().map(part).collect();

@@ -20,12 +20,9 @@ use std::rc::Rc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
-/// A socket.
 #[derive(Clone)]
 enum Io {
-    /// On io_uring.
     Ring(Rc<TcpStream>),
-    /// On tokio.
     Tokio(Rc<tokio::net::TcpStream>),
 }
 
@@ -33,7 +30,7 @@ enum Io {
 #[derive(Clone)]
 pub struct Sock {
     io: Io,
-    /// No borrow may last while an operation waits: the other direction needs this, too.
+    /// The TLS state. Never hold a borrow across an await, since the sender and the receiver share it.
     tls: Rc<RefCell<Option<Sealed>>>,
 }
 
@@ -41,7 +38,7 @@ pub struct Sock {
 const PARTS_MAX: usize = 64;
 /// If the TLS handshake on a unix socket takes longer, TCP is tried in parallel.
 const LOCAL_LIMIT: Duration = Duration::from_millis(100);
-/// Maximum size of the handshake messages that wait for the rest of one, in bytes.
+/// Maximum bytes of incomplete handshake messages that are buffered.
 const HANDSHAKE_BYTES_MAX: usize = 64 * 1024;
 /// Number of bytes to receive at once during a handshake.
 const HANDSHAKE_READ: usize = 4096;
@@ -189,7 +186,7 @@ impl Sock {
         }
     }
 
-    /// The calling side's handshake. The error is `Unsupported` if the server itself answers without TLS.
+    /// The client side of the TLS handshake. The error is `Unsupported` if the server replies without TLS.
     async fn call(&self, with: &Credential, expected: Expected) -> io::Result<()> {
         let mut tls = Tls::calling(with, expected).map_err(io::Error::other)?;
         let mut received = vec![];
@@ -211,7 +208,7 @@ impl Sock {
         }
     }
 
-    /// The serving side's handshake. Returns false, and has received nothing, if the caller does not use TLS.
+    /// The server side of the TLS handshake. Returns false, and has received nothing, if the caller does not use TLS.
     pub async fn accept(&self, with: &Credential) -> io::Result<bool> {
         if self.io.peek().await? != Some(TLS_FIRST_BYTE) {
             return Ok(false);
@@ -264,7 +261,8 @@ impl Sock {
         if self.is_sealed() { local_socket::other_process(&*self.io.socket()) } else { 0 }
     }
 
-    /// Whether the caller has named this process, and no other process is between the two.
+    /// Whether the caller's `Hello` names this process, which shows that no proxy relays the local
+    /// connection.
     pub fn is_direct(&self, named: u64) -> bool {
         self.is_sealed() && local_socket::is_this_process(&*self.io.socket(), named)
     }
@@ -286,7 +284,7 @@ impl Sock {
         self.close_when(tokio::time::sleep(limit))
     }
 
-    /// The same at the end of this future.
+    /// Like `close_after`, but closes the connection when this future completes.
     pub fn close_when(&self, end: impl Future<Output = ()> + 'static) -> CloseLater {
         let sock = self.clone();
         CloseLater(tokio::task::spawn_local(async move {
@@ -321,7 +319,7 @@ impl Sock {
         }
     }
 
-    /// Receives encrypted data. The caller misses this much plain data.
+    /// Receives ciphertext. `missing` is the number of plaintext bytes that the caller still needs.
     async fn receive(&self, missing: usize, all: bool) -> io::Result<usize> {
         let Some(Space { buf, range, all }) = self.sealed(|sealed| sealed.space(missing, all)) else {
             return Ok(0);
@@ -332,7 +330,7 @@ impl Sock {
     }
 
     /// With TLS, waits until data has arrived, or the connection has ended. Meanwhile the caller needs no
-    /// buffer. Returns false at once without TLS, or if there is data.
+    /// buffer. Returns at once without TLS, or if there is data.
     pub async fn wait(&self) {
         if self.sealed(|sealed| sealed.has_data()) == Some(false) {
             // `recv` returns the end of the connection, or the error, again.
@@ -418,11 +416,8 @@ async fn send_tokio(stream: &tokio::net::TcpStream, data: Vec<Bytes>) -> (io::Re
     }
 }
 
-/// A listening socket.
 pub enum Listener {
-    /// On io_uring.
     Ring(Rc<std::net::TcpListener>),
-    /// On tokio.
     Tokio(tokio::net::TcpListener),
 }
 

@@ -9,9 +9,10 @@ use std::collections::VecDeque;
 
 /// Size of the receive buffer of an idle connection. There can be thousands of them.
 const IDLE_BYTES: usize = 8 * 1024;
-/// The same while more is received than that. It has space for a whole record.
+/// Size of the receive buffer of an active connection. It holds a whole TLS record.
 const RECEIVE_BYTES: usize = 2 * RECORD_BYTES;
-/// Larger buffers are as large as a fragment, since only those and small ones are reused.
+/// Send buffers above this size are rounded to a whole fragment, since the pool reuses only those and small
+/// ones.
 const SMALL_BYTES: usize = 64 * 1024;
 /// Space for what TLS itself sends from time to time, such as a new key.
 const SPARE_BYTES: usize = 64;
@@ -34,7 +35,7 @@ pub struct Space {
 }
 
 impl Sealed {
-    /// Begins after a handshake, with what has arrived after it.
+    /// Wraps a completed handshake. `received` is the ciphertext that arrived behind it.
     pub fn new(tls: Tls, received: &[u8]) -> Sealed {
         let mut incoming = AlignedBuf::new(received.len().max(IDLE_BYTES));
         incoming[..received.len()].copy_from_slice(received);
@@ -69,7 +70,8 @@ impl Sealed {
         }
     }
 
-    /// Space for more data, of which the caller of `open` misses this much. `received` must be called next.
+    /// Lends out the buffer to receive more ciphertext. `missing` is the number of plaintext bytes still
+    /// needed. `received` must be called next.
     pub fn space(&mut self, missing: usize, all: bool) -> Space {
         let held = self.to - self.from;
         let size = match missing {

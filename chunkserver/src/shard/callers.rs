@@ -8,8 +8,7 @@ use common::{ChunkHandle, ClientNumber, Code, Epoch, PeerIdentity, Principal, Se
 use common_net::{StoreKey, capability};
 use std::collections::{HashMap, HashSet};
 
-/// Whether a caller may send frames of this kind. `server_of` returns the chunkserver that serves a store. It
-/// decides, not the caller's greeting: a chunkserver speaks only for its own stores.
+/// Whether a caller may send frames of this kind. `server_of` returns the chunkserver that serves a store. A chunkserver may act only as one of its own stores, whatever its `Hello` claims.
 pub fn may_send(
     identity: &PeerIdentity,
     caller: &Caller,
@@ -33,12 +32,12 @@ pub fn may_send(
 struct Needed {
     handle: ChunkHandle,
     write: bool,
-    /// Whether a client that is limited to a directory may send it at all.
+    /// Whether a client that is limited to a directory may send the request at all.
     limited: bool,
 }
 
 impl Needed {
-    /// There is no wildcard here, so that each new request is judged.
+    /// The match has no wildcard, so that each new kind of request needs an explicit decision.
     fn of(msg: &ClientChunk) -> Needed {
         let (handle, write, limited) = match msg {
             ClientChunk::Read { handle, .. }
@@ -50,14 +49,14 @@ impl Needed {
             | ClientChunk::Write { handle, .. }
             | ClientChunk::Seal { handle }
             | ClientChunk::Truncated { handle, .. } => (handle, true, true),
-            // These clients copy the data instead.
+            // Clients that are limited to a directory may not fork, and copy the data instead.
             ClientChunk::Fork { handle, .. } => (handle, true, false),
         };
         Needed { handle: *handle, write, limited }
     }
 }
 
-/// The callers that a store serves, as the masters have told it.
+/// The access list from the masters, indexed for lookups.
 #[derive(Default)]
 pub struct ServedCallers {
     clients: HashMap<ClientNumber, StoreRight>,
@@ -65,7 +64,7 @@ pub struct ServedCallers {
     removed_masters: HashSet<u64>,
     /// Whether callers without a certificate are served, too.
     is_permissive: bool,
-    /// For capabilities, each with the number of the masters' secret.
+    /// The keys that verify capabilities, each with the number of the masters' secret that it derives from.
     keys: Vec<(u8, StoreKey)>,
 }
 
@@ -101,7 +100,7 @@ impl ServedCallers {
             Some(StoreRight::Capability) if !needed.limited => Err(Code::NoRight),
             Some(StoreRight::Capability) => match capability {
                 Some(capability) if self.allows(capability, *client, epoch, &needed) => Ok(()),
-                // The masters' answer to `Config` brings another one.
+                // The client gets a fresh capability when it requests the chunk's `Config` from the masters.
                 _ => Err(Code::NoCapability),
             },
         }

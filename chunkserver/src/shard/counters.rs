@@ -12,7 +12,7 @@ use std::time::Instant;
 /// The kinds of disk operations that are measured.
 pub const DISK_OPS: [&str; 3] = ["read", "write", "sync"];
 
-/// The position of a kind in `DISK_OPS`. The others wait for free space, not for the disk.
+/// The position of a kind in `DISK_OPS`. Allocations and releases are not measured: they wait for free space, not for the disk.
 pub fn disk_op(kind: &DiskKind) -> Option<usize> {
     match kind {
         DiskKind::Read { .. } => Some(0),
@@ -22,16 +22,15 @@ pub fn disk_op(kind: &DiskKind) -> Option<usize> {
     }
 }
 
-/// The counters.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Counters {
     /// Bytes in the answers to reads.
     pub read_bytes: u64,
-    /// Times of reads that were answered with data.
+    /// Latencies of reads that were answered with data.
     pub reads: Histogram,
-    /// Times of writes of which the store was the primary.
+    /// Latencies of writes of which the store was the primary.
     pub writes: Histogram,
-    /// Times of disk operations, as in `DISK_OPS`.
+    /// Latencies of disk operations, as in `DISK_OPS`.
     pub disk: [Histogram; DISK_OPS.len()],
     /// Disk operations that have failed.
     pub disk_errors: u64,

@@ -53,7 +53,7 @@ impl ValidityTable {
                 self.0.write_all_at(&stamp.to_le_bytes(), slot_at(slot))
             }
         };
-        // If the store could not withdraw a token, it would have to stop.
+        // Panic on failure: a store that cannot revoke a token must not continue.
         done.expect("a file in memory of fixed size can be written to");
     }
 }

@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 
 /// A client or store must send its greeting within this time.
 const HELLO_LIMIT: Duration = Duration::from_secs(5);
-/// How long to wait for a table of stores that contains a store which has greeted.
+/// How long a connection from an unknown store waits for a table of stores that lists it.
 const TABLE_LIMIT: Duration = Duration::from_secs(1);
 /// Refusal for a caller without TLS.
 const NEEDS_CREDENTIAL: &str =
@@ -33,7 +33,7 @@ const NEEDS_CREDENTIAL: &str =
 pub async fn accept(shard: Rc<Shard>, listener: std::net::TcpListener) {
     let here = listener.local_addr().ok().and_then(local_socket::Listener::new);
     let listener = Listener::new(listener, shard.engine).expect("a bound listener can be used");
-    // Until then, the kernel keeps the callers.
+    // Accept nothing before the first access list arrives. Callers wait in the listen backlog.
     if shard.credentials.get().is_some() {
         shard.has_list.notified().await;
     }
@@ -52,7 +52,7 @@ pub async fn accept(shard: Rc<Shard>, listener: std::net::TcpListener) {
 
 async fn admit(shard: &Rc<Shard>, accepted: std::io::Result<TcpStream>) {
     let accepted = accepted.and_then(|stream| Sock::new(stream, shard.engine));
-    // Other errors concern only this caller, for example if it has closed the connection already.
+    // Other errors affect only this caller, for example if it has closed the connection already.
     let is_deaf = accepted.as_ref().is_err_and(descriptors::are_none_left);
     shard.not_accepting_since.set(is_deaf.then(|| shard.not_accepting_since.get().unwrap_or_else(now)));
     match accepted {
@@ -67,7 +67,8 @@ async fn admit(shard: &Rc<Shard>, accepted: std::io::Result<TcpStream>) {
     }
 }
 
-/// Serves a connection until it ends. The caller keeps its `place` among the newcomers until it is known as a member.
+/// Serves a connection until it ends. `place` is its slot among the unauthenticated connections, held until
+/// the caller is accepted.
 async fn serve(shard: Rc<Shard>, sock: Sock, place: Place) {
     let conn = shard.next_conn();
     let queue = Rc::new(Queue::of(&shard.owed));
@@ -113,7 +114,7 @@ async fn connection(
     let is_hello = |header: &Header| if header.kind == Kind::Hello { Ok(()) } else { Err(Code::Unexpected) };
     let Some(first) = reader.allowed_frame(is_hello).await? else { return Ok(()) };
     if identity != PeerIdentity::Open && !sock.is_sealed() {
-        // Earlier clients print this, and do not try again.
+        // Use `UnknownVersion`, because older clients print that refusal and do not retry.
         return Err(Refusal::new(Code::UnknownVersion, NEEDS_CREDENTIAL));
     }
     if first.header.cluster.0 != 0 && first.header.cluster != shard.cluster {
@@ -147,14 +148,14 @@ async fn connection(
 struct AuthorizedCaller {
     identity: PeerIdentity,
     caller: Caller,
-    /// How often the lease had been renewed when the client was first missing in the list of callers.
+    /// How often the lease had been renewed when the client was first missing in the access list.
     unknown_since: Cell<Option<u64>>,
 }
 
 impl AuthorizedCaller {
     fn may_send(&self, shard: &Shard, kind: Kind) -> bool {
         let is_removed = |served: &ServedCallers| served.has_removed(&self.identity);
-        // The cluster may have been closed since this connection was made.
+        // The cluster may have begun to require certificates since this connection was made.
         let is_too_late = self.identity == PeerIdentity::Open && !shard.credentials.accept_plain();
         if is_too_late || shard.served.borrow().as_ref().is_some_and(is_removed) {
             return false;
@@ -166,7 +167,7 @@ impl AuthorizedCaller {
         may_send(&self.identity, &self.caller, kind, server_of)
     }
 
-    /// Whether the caller may send this request. A client that the list of callers lacks may be new, so the store
+    /// Whether the caller may send this request. A client that the access list lacks may be new, so the store
     /// first asks for the latest list.
     fn check(
         &self,
@@ -186,7 +187,8 @@ impl AuthorizedCaller {
         let renewals = shard.renewals.get();
         let since = self.unknown_since.get().unwrap_or(renewals);
         self.unknown_since.set(Some(since));
-        // The answer to the first renewal may be older than the request.
+        // Refuse for good only after two renewals, since the access list of the first may be older than the
+        // request.
         if renewals >= since + 2 {
             return Err(Code::CredentialRemoved);
         }

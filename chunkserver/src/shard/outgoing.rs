@@ -96,7 +96,7 @@ async fn run(shard: Rc<Shard>, to: StoreId, class: LinkClass, mut queue: Rc<Queu
         queue.close();
         forget(&shard, to, class, &queue);
         if mended {
-            // It broke again. The next message will show whether another connection can be made.
+            // The connection broke again. The next message will show whether another connection can be made.
             return shard.feed(Input::PeerReset { peer: to });
         }
         mended = true;
@@ -139,7 +139,8 @@ pub async fn connect(
         return Sock::connect(addr, DIAL, engine).await;
     };
     match Sock::connect_as(addr, &with, Expected::Server(server), DIAL, engine).await {
-        // After any other error, the data would be readable on the network without need.
+        // Fall back to plaintext only if the server replied without TLS. After any other error, that would
+        // expose the data needlessly.
         Err(error) if error.kind() == io::ErrorKind::Unsupported && credentials.may_call_plain() => {
             Sock::connect(addr, DIAL, engine).await
         }

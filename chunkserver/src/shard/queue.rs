@@ -1,4 +1,4 @@
-//! The frames that wait to be sent on a connection, and the limits on responses that clients have not taken yet.
+//! The frames that wait to be sent on a connection, and the limits on buffered replies to clients.
 
 use crate::io::socket::Sock;
 use crate::shard::slow::Began;
@@ -11,15 +11,16 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
-/// A read that takes longer no longer counts against its client, which has given up by then.
+/// After this time, a pending read no longer counts against its connection's limit, since the client has
+/// given up.
 pub(crate) const READ_MAX: Duration = Duration::from_secs(10);
-/// The responses for a client that has taken nothing for this long no longer make others wait.
+/// If a client has received nothing for this long, its queued replies no longer count against the shard's
+/// limit.
 const IDLE_MAX: Duration = Duration::from_secs(2);
 /// Maximum number of bytes that are given to a socket at once, except for a single larger part.
 const SEND_BYTES: usize = 1024 * 1024;
 
-/// Size of the responses that the clients of a shard have not taken yet, including those that are still being
-/// read from disk.
+/// Total size of a shard's replies that are not sent yet, including those still being read from disk.
 #[derive(Default)]
 pub struct UntakenReplies {
     bytes: Cell<usize>,
@@ -36,13 +37,13 @@ impl UntakenReplies {
                 return false;
             }
         }
-        // There may be space for the next one that waits, too.
+        // Wake the next waiter, for which there may be space, too.
         self.fewer.notify_one();
         true
     }
 }
 
-/// What a single connection adds to it.
+/// One connection's share of the shard's unsent reply bytes.
 #[derive(Default)]
 struct UntakenByConn {
     all: Rc<UntakenReplies>,
@@ -70,16 +71,16 @@ impl Drop for UntakenByConn {
 pub struct Queue {
     /// The caller of an incoming connection, by its certificate.
     pub identity: Cell<Option<PeerIdentity>>,
-    /// The authority that has signed its certificate.
+    /// The authority that has signed the caller's certificate.
     pub authority: Cell<Option<PublicKey>>,
     share: UntakenByConn,
-    /// When the receiver last took data, or had none to take.
+    /// When the last send completed, or the queue last became non-empty.
     took: Cell<Option<Instant>>,
     parts: RefCell<Vec<Bytes>>,
     bytes: Cell<usize>,
     /// Reads in progress: the size of their responses, and when they began.
     reads: RefCell<BTreeMap<u64, (usize, Began)>>,
-    /// Sum of these sizes.
+    /// Total size of the replies to the reads in progress.
     reading: Cell<usize>,
     /// Writes in progress, and when they began.
     pub writes: RefCell<BTreeMap<u64, Began>>,
@@ -105,8 +106,8 @@ impl Queue {
         }
     }
 
-    /// Queues a frame. If the receiver takes too little, the connection is closed and the rest is not sent.
-    /// It would only delay the responses on the receiver's next connection.
+    /// Queues a frame. If the queue overflows, the connection is closed and the rest is discarded: it would
+    /// only delay the replies on the receiver's next connection.
     pub fn push(&self, head: Vec<u8>, payload: Vec<Bytes>) {
         if self.closed.get() {
             return;
@@ -139,14 +140,14 @@ impl Queue {
         self.close();
     }
 
-    /// A request will read this many bytes of a chunk.
+    /// Accounts for the reply of a read that begins.
     pub fn reads(&self, request: u64, bytes: usize, handle: ChunkHandle) {
         let began = Began { at: Instant::now(), handle, request: None };
         let before = self.reads.borrow_mut().insert(request, (bytes, began));
         self.count(&self.reading, self.reading.get() + bytes - before.map_or(0, |(bytes, _)| bytes));
     }
 
-    /// A request has been answered. Returns it if it was a read or a write.
+    /// Stops tracking a request that was answered. Returns its entry if it was a read or a write.
     pub fn answered(&self, request: u64) -> Option<Began> {
         let read = self.reads.borrow_mut().remove(&request);
         if let Some((bytes, began)) = read {
@@ -162,8 +163,8 @@ impl Queue {
         self.count(&self.reading, self.reads.borrow().values().map(|(bytes, _)| bytes).sum());
     }
 
-    /// Called when other clients wait for space. If this client takes nothing, its responses no longer count,
-    /// until it takes data again.
+    /// Called when other clients wait for buffer space. If this client has stopped receiving, its replies are
+    /// left out of the shard's total until it resumes.
     pub fn make_room(&self) {
         self.forget_late_reads();
         if self.bytes.get() > 0 && self.took.get().is_some_and(|took| took.elapsed() > IDLE_MAX) {
@@ -171,7 +172,8 @@ impl Queue {
         }
     }
 
-    /// Waits until this client has taken most of its responses, including those that are still being read.
+    /// Backpressure: waits until this connection's unsent replies, including reads in progress, are within
+    /// its limit.
     pub async fn taken(&self) {
         while self.bytes.get() + self.reading.get() > CONN_ANSWERS_BYTES_MAX && !self.closed.get() {
             if tokio::time::timeout(READ_MAX, self.fewer.notified()).await.is_err() {
@@ -213,7 +215,7 @@ impl Queue {
                 done = &mut sending => done,
                 _ = self.cut.notified() => {
                     sock.close();
-                    // This ends the send. Its future must not be dropped before that, since the kernel uses
+                    // Closing the socket ends the send. Its future must not be dropped before that, since the kernel uses
                     // the buffers.
                     sending.await
                 }

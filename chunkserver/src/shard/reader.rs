@@ -8,7 +8,7 @@ use common::wire::frame::{HEADER_BYTES, Header};
 
 /// Number of bytes to receive at once where small messages are expected.
 const SMALL_READ: usize = 28 * 1024;
-/// The same where a large payload probably follows the header. It is small, since payload that arrives with
+/// Number of bytes to receive at once where a large payload probably follows the header. It is small, since payload that arrives with
 /// the header must be copied.
 const LARGE_READ: usize = 4096;
 /// Size of a connection's receive buffer in bytes: at first, and once more has arrived than fits. There can
@@ -47,7 +47,8 @@ impl Reader {
         self.allowed_frame(|_| Ok(())).await
     }
 
-    /// The same. `judge` can refuse the frame before there is memory for its content.
+    /// Like `frame`, but `check` can refuse the frame by its header, before memory is allocated for its
+    /// content.
     pub async fn allowed_frame(
         &mut self,
         judge: impl FnOnce(&Header) -> Result<(), Code>,
@@ -82,7 +83,7 @@ impl Reader {
     async fn fill(&mut self, n: usize) -> bool {
         while self.to - self.from < n {
             if self.is_empty() && self.sock.is_sealed() {
-                // TLS has a buffer of its own. Idle connections need only one.
+                // Release this buffer while the connection is idle: TLS receives into a buffer of its own.
                 std::mem::replace(&mut self.buf, AlignedBuf::none()).recycle();
                 (self.from, self.to) = (0, 0);
                 self.sock.wait().await;

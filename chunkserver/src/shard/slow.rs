@@ -1,5 +1,5 @@
 //! Remembers reads and writes that took long. The store's own thread writes them into an array that each `Report`
-//! contains, so this needs no lock and no memory.
+//! contains, so this needs no lock and no allocation.
 
 use common::wire::slow::SlowRequest;
 use common::{ChunkHandle, RequestId, StoreId};
@@ -11,27 +11,26 @@ const KEPT: usize = 16;
 /// A read or write in progress.
 #[derive(Clone, Copy, Debug)]
 pub struct Began {
-    /// When it was received.
+    /// When the request was received.
     pub at: Instant,
-    /// Its chunk.
     pub handle: ChunkHandle,
-    /// The number of a write.
+    /// The request id of a write. `None` for a read.
     pub request: Option<RequestId>,
 }
 
 /// A request that took long.
 #[derive(Clone, Copy, Debug)]
 pub struct Slow {
-    /// The request.
     pub began: Began,
-    /// When it was answered.
+    /// When the reply was queued.
     pub answered: Instant,
-    /// For a write: the replica that had it last, and when all others had it, in microseconds after its receipt.
+    /// For a write: the last replica to acknowledge it, and when all others had, in microseconds after its
+    /// receipt.
     pub last_replica: Option<(StoreId, u64)>,
 }
 
 impl Slow {
-    /// For the masters.
+    /// Converts the entry to the form that is sent to the masters.
     fn described(&self, store: Option<StoreId>) -> SlowRequest {
         let Began { at, handle, request } = self.began;
         let others = self.last_replica.map(|(last, us)| (format!("durable on all but {last}"), us));
@@ -51,21 +50,20 @@ impl Slow {
 /// The last requests that took long.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SlowRequests {
-    /// The number of all since the shard was started.
+    /// Number of slow requests since the shard was started.
     count: u64,
     last: [Option<Slow>; KEPT],
 }
 
 impl SlowRequests {
-    /// Adds a request.
     pub fn add(&mut self, slow: Slow) {
         self.last[(self.count % KEPT as u64) as usize] = Some(slow);
         self.count += 1;
     }
 
-    /// Those that were added since an earlier call. `known` is for the next one.
+    /// The requests added since the cursor `known`, which this call advances.
     pub fn new_ones(&self, known: &mut u64, store: Option<StoreId>) -> Vec<SlowRequest> {
-        // The shard was started again, and counts from 0.
+        // A cursor above the count means that the shard was restarted, and counts from 0 again.
         let before = if *known > self.count { 0 } else { *known };
         *known = self.count;
         let first = before.max(self.count.saturating_sub(KEPT as u64));

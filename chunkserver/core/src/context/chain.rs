@@ -23,7 +23,8 @@ impl Context {
         upstream: Upstream,
     ) {
         if (REPLICATION_MAX as usize..STRIPS_MAX).contains(&chain.len()) {
-            // These are the stores of a coded chunk. After this refusal, clients send the data to the primary alone.
+            // A chain this long lists the stores of an erasure-coded chunk. After this refusal, the client
+            // sends the data to the primary alone.
             return self.notify_upstream(request, index, upstream, Some(Code::ChainBroken));
         }
         let fits = piece_len(total, index) == Some(piece.len)

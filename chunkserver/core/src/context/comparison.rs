@@ -12,25 +12,27 @@ use common::wire::chunk_chunk::{ASK_LAST_RECORD, Peer};
 use common::{ChunkHandle, Span, StoreId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The question is repeated this often, since connections to a store that has just started are still being made.
+/// Retry interval of the request for the last record. Connections to a store that has just started may not
+/// exist yet.
 const ASK_AGAIN: Span = Span::from_ms(APPLY_TIMEOUT_MS / 5);
 
-/// If no replica at all has answered, a store counts as silent for only this long. It may have been started since.
+/// How long reads skip waiting for a store that timed out, if no other replica has replied. The store may
+/// have restarted since.
 const SILENCE_KNOWN: Span = Span::from_ms(2 * APPLY_TIMEOUT_MS);
 
 /// Whether a replica has all writes that were acknowledged before this process began.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Completeness {
-    /// It was not compared with another replica yet.
+    /// The replica was not compared with another replica yet.
     Unchecked,
     /// Another replica has a later record, which may be committed.
     Doubtful,
     Complete,
-    /// It lacks a committed record. It answers no read, and the masters replace it.
+    /// The replica lacks a committed record. It answers no read, and the masters replace it.
     Incomplete,
 }
 
-/// A question to the other replicas of a chunk.
+/// A pending request to the other replicas of a chunk for their last record.
 #[derive(Clone, Debug)]
 struct Question {
     nonce: u64,
@@ -43,8 +45,8 @@ struct Question {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Comparisons {
     open: BTreeMap<ChunkHandle, Question>,
-    /// Stores that have not answered their last question, and when that ended: they are down, or of an earlier build.
-    /// They are still asked, but reads do not wait for them.
+    /// Stores whose last request timed out, and when: they are down, or run an older build. They still get
+    /// requests, but reads do not wait for them.
     silent: BTreeMap<StoreId, Time>,
 }
 
@@ -101,7 +103,7 @@ impl Context {
         Some(if is_ahead { Completeness::Doubtful } else { Completeness::Complete })
     }
 
-    /// Repeats a question, or ends it without the missing answers and returns the result.
+    /// Retries the request, or ends the comparison without the missing replies and returns its result.
     pub fn on_comparison_timer(&mut self, handle: ChunkHandle) -> Option<Completeness> {
         let question = self.comparisons.open.get(&handle)?;
         let is_over = self.now >= question.began + Span::from_ms(APPLY_TIMEOUT_MS);

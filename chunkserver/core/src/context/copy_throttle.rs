@@ -13,7 +13,7 @@ use common::{Span, Time};
 pub(crate) enum LatencyKind {
     /// Time from the write of a log batch with small writes to its durability.
     Flush = 0,
-    /// The same for a batch with which extents are flushed.
+    /// Like `Flush`, for a batch with which extents are flushed.
     BulkFlush = 1,
     /// A read of at most `SMALL_READ_BYTES` that needs the disk.
     Read = 2,
@@ -27,7 +27,7 @@ pub(crate) const SMALL_READ_BYTES: u32 = 64 * 1024;
 const PERIOD_MS: u64 = 200;
 /// Minimum number of measurements in a period. Fewer may be chance.
 const SAMPLES_MIN: usize = 4;
-/// With fewer measurements than that in this time, no client is waiting. In milliseconds.
+/// Clients count as idle if fewer than `SAMPLES_MIN` measurements arrive in this many milliseconds.
 const IDLE_MS: u64 = 1000;
 /// Maximum number of measurements in a period. More would not make the result more precise.
 const SAMPLES_MAX: usize = 64;
@@ -85,8 +85,8 @@ pub(crate) struct CopyThrottle {
     /// Whether anything was copied since the rate was last adjusted.
     copied: bool,
     period: Time,
-    /// For the measurement without copies: how many periods it still takes, the rate to return to, and when
-    /// the last one began.
+    /// The baseline probe, which measures latencies without copies: its remaining periods, the rate to
+    /// restore afterwards, and when the last probe began.
     look: u32,
     resume: u64,
     looked: Time,
@@ -130,7 +130,7 @@ impl CopyThrottle {
         }
         self.period = now;
         let copied = std::mem::take(&mut self.copied);
-        // In its first period, a measurement without copies is still affected by earlier ones.
+        // Skip the first period of a probe: earlier copies still affect its latencies.
         let learn = !copied || (1..LOOK_PERIODS).contains(&self.look);
         let worst = self.gauges.iter_mut().filter_map(|gauge| gauge.judge(learn)).max();
         if let Some(growth) = worst.filter(|_| self.look == 0) {

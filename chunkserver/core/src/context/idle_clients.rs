@@ -1,4 +1,4 @@
-//! When a chunk may forget the answers to its clients (`answers.rs`). Each replica measures this time by its own clock,
+//! Expiry of the cached replies that deduplicate clients' retries (`answers.rs`). Each replica measures this time by its own clock,
 //! from the moment at which it knows that a write is committed. So replicas may forget a client at different times, but
 //! never while it still retries.
 
@@ -20,7 +20,7 @@ pub(super) struct ClientSet {
     due: Time,
 }
 
-/// Chunks that remember many clients, with their sets, earliest first.
+/// For each chunk with many clients in its reply cache, the groups that will expire, earliest first.
 pub(super) type IdleClients = BTreeMap<ChunkHandle, VecDeque<ClientSet>>;
 
 impl Context {
@@ -41,7 +41,8 @@ impl Context {
         }
     }
 
-    /// Removes the sets whose time is over. The chunk may forget clients that have written nothing after the result.
+    /// Removes the expired groups, and returns a sequence number: the chunk may forget clients that have
+    /// written nothing after it.
     pub fn take_idle_clients(&mut self, handle: ChunkHandle) -> Option<Serial> {
         let sets = self.idle_clients.get_mut(&handle)?;
         let last = std::iter::from_fn(|| sets.pop_front_if(|first| first.due <= self.now)).last();

@@ -40,13 +40,13 @@ impl Writer {
 /// The answers to committed writes of a chunk that wait for the masters.
 #[derive(Clone, Debug, Default)]
 pub(super) struct HeldAnswers {
-    /// The report that is on its way covers these.
+    /// Replies that wait for the report in flight.
     reported: Vec<(ReplyTo, ClientChunkReply)>,
-    /// These came after it was sent, and need the next one.
+    /// Replies to writes that were committed after that report was sent. They need the next report.
     postponed: Vec<(ReplyTo, ClientChunkReply)>,
 }
 
-/// The chunks for which a report is on its way.
+/// The chunks with an overwrite report in flight.
 pub(super) type Overwrites = BTreeMap<ChunkHandle, HeldAnswers>;
 
 impl Context {
@@ -82,8 +82,8 @@ impl Context {
         self.overwrites.insert(handle, HeldAnswers { reported, postponed: vec![] });
     }
 
-    /// After this code, all builds repeat the write, and do not assume that it has had no effect. The remembered answer
-    /// then waits for a report again.
+    /// Makes the client retry. After `Reconfiguring`, clients of all builds retry without assuming that the
+    /// write had no effect. The cached reply then waits for a report again.
     fn have_write_repeated(&mut self, handle: ChunkHandle, reply_to: ReplyTo) {
         self.reply(reply_to, refused(Code::Reconfiguring, handle));
     }

@@ -2,7 +2,6 @@
 
 use std::num::NonZeroU32;
 
-/// Assigns the numbers.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct QueryNumbers {
     /// New requests get a higher number than this. It grows with each lease, and when a chunk is removed before the

@@ -14,7 +14,6 @@ use std::collections::BTreeMap;
 /// the fragment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Upstream {
-    /// A client.
     Client(ReplyTo),
     /// The previous store in the chain.
     Store(StoreId),
@@ -75,7 +74,6 @@ impl StagedPieces {
         self.bytes + more > STAGED_BYTES_MAX
     }
 
-    /// The fragment, if it is staged.
     pub fn get_mut(&mut self, request: RequestId, index: u16) -> Option<&mut StagedPiece> {
         self.writes.get_mut(&request)?.pieces.get_mut(&index)
     }
@@ -124,7 +122,7 @@ impl StagedPieces {
         Ok(blocks)
     }
 
-    /// The data of a fragment is written.
+    /// Marks a fragment as written to disk.
     pub fn written(&mut self, request: RequestId, index: u16) {
         if let Some(piece) = self.get_mut(request, index) {
             piece.written = true;
@@ -187,7 +185,8 @@ impl StagedPieces {
         RecordPlace::Runs(runs)
     }
 
-    /// A store does not answer. Returns the senders that must be notified that the chain has failed.
+    /// Stops waiting for an unreachable store. Returns the senders that must be notified that the chain has
+    /// failed.
     pub fn chain_lost(&mut self, peer: StoreId) -> Vec<(RequestId, u16, Upstream)> {
         let mut told = vec![];
         for (request, write) in &mut self.writes {
@@ -229,7 +228,6 @@ impl StagedPieces {
         blocks
     }
 
-    /// Number of staged bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }

@@ -7,24 +7,24 @@
 use common::{Span, StoreId, Time};
 use std::collections::BTreeMap;
 
-/// Length of the period that is judged, in milliseconds.
+/// Length of the measurement window, in milliseconds.
 const WINDOW_MS: u64 = 1000;
 /// Writes must wait for a slow replica alone for at least this percentage of the period.
 const SHARE_PERCENT: u64 = 50;
-/// These waits must also take at least this long on average, in milliseconds.
+/// Minimum mean duration of the waits for a replica to count as slow, in milliseconds.
 const MEAN_MS: u64 = 20;
 
 /// How long writes have waited for one replica alone.
 #[derive(Clone, Copy, Debug, Default)]
 struct StragglerWaits {
     began: Time,
-    /// The time up to here is counted. If several chunks wait at once, this counts only once.
+    /// End of the time counted so far, so that overlapping waits of several chunks count once.
     upto: Time,
     ns: u64,
     times: u64,
-    /// Whether it slowed down writes in the last period.
+    /// Whether the replica delayed writes in the last window.
     held_up: bool,
-    /// Whether it did so in the last two periods.
+    /// Whether the replica delayed writes in both of the last two windows.
     slow: bool,
 }
 
@@ -38,7 +38,7 @@ impl Stragglers {
         let first = StragglerWaits { began: since, upto: since, ..StragglerWaits::default() };
         let held = self.0.entry(member).or_insert(first);
         if now.since(held.upto) > Span::from_ms(WINDOW_MS) && since > held.upto {
-            // Nobody has waited for it in the last period.
+            // No write has waited for this replica in the last window, so start over.
             *held = StragglerWaits { began: since, ..StragglerWaits::default() };
         }
         held.ns += now.since(since.max(held.upto)).0;

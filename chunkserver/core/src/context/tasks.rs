@@ -1,4 +1,4 @@
-//! What a handler of one chunk asks the node to do, because it reaches beyond that chunk or would enter the handler again.
+//! Work that a chunk's handler defers to the node, because it reaches beyond that chunk or would enter the handler again.
 //!
 //! The node carries out tasks in the order of the requests, after the handler has returned and before the next event,
 //! timer or completed disk operation. So only the rest of the handler and earlier tasks come between a request and its
@@ -20,7 +20,8 @@ pub(crate) enum Task {
     AddFork { state: Box<ChunkState>, has_unsaved_checksums: bool },
     /// Remove a replica from this store.
     Remove(ReplicaRemoval),
-    /// The chunk has a configuration of this epoch, so a copy to this store for an older one ends. Its length may be shorter.
+    /// The chunk has a new configuration in this epoch. Abort any incoming copy for an older epoch, and check
+    /// whether the chunk was truncated.
     Configured(ChunkHandle, Epoch),
     /// A read has found that the data of this chunk does not match its checksums.
     Corrupt(ChunkHandle),
@@ -30,8 +31,8 @@ pub(crate) enum Task {
     MoveRead(usize, ReadResult),
     /// The checksums for this `Locate` are in memory.
     PagesLoaded(Box<ClientRequest>),
-    /// A range at this position has been read for the request with this number (`strips/gather.rs`).
+    /// A local read for a gather is complete (`strips/gather.rs`).
     RangeRead((u64, usize), ReadResult),
-    /// A fragment for a new strip or replica of this chunk has been read back under this number.
+    /// A fragment of a new strip or replica has been read back for verification.
     ReadBack((ChunkHandle, u64), ReadResult),
 }

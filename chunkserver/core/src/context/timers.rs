@@ -3,7 +3,7 @@
 use common::{ChunkHandle, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What is due when a timer fires.
+/// The kinds of timeouts, each with the chunk or request that it belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Timer {
     /// The replicas should have acknowledged the primary's writes by now.
@@ -16,11 +16,11 @@ pub(crate) enum Timer {
     AskAgain(ChunkHandle),
     /// The primary has not answered a read's request for the commit point.
     Read(ChunkHandle),
-    /// Other replicas have not told their last record.
+    /// Other replicas have not reported their last record.
     Compare(ChunkHandle),
     /// The primary has not answered a copy's request for data.
     Copy(ChunkHandle),
-    /// A request for data of a copy may be answered now.
+    /// The copy throttle now allows the reply to a delayed request for data.
     SendCopy(ChunkHandle),
     /// Writes have been paused too long for a joining replica.
     PauseTimeout(ChunkHandle),
@@ -30,15 +30,15 @@ pub(crate) enum Timer {
     SendAgain(ChunkHandle),
     /// The masters should have removed a corrupt copy by now.
     Corrupt(ChunkHandle),
-    /// Some clients have been idle for so long that their answers can be dropped.
+    /// Some clients have been idle for so long that their cached replies can be evicted.
     Forget(ChunkHandle),
     /// The mover or the compaction may take its next step.
     Move,
-    /// The masters have not decided about the switch to strips.
+    /// The masters have not answered the request to switch the chunk from replicas to strips.
     Switch(ChunkHandle),
-    /// This store's parts in the job of a chunk take their next step.
+    /// The erasure-coding job of this chunk takes its next step on this store.
     Job(ChunkHandle),
-    /// The range of a strip with this number is late.
+    /// The gather (read of a strip range) with this number has timed out.
     Gather(u64),
 }
 
@@ -65,7 +65,6 @@ impl Timer {
     }
 }
 
-/// The timers of a node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Timers {
     set: BTreeSet<(Time, Timer)>,

@@ -1,5 +1,5 @@
 //! Tombstones. When a chunk is deleted or leaves this store, its tombstone is the lowest epoch in which the
-//! store accepts it again. So a delayed message cannot create the chunk anew.
+//! store accepts it again. So a delayed message cannot recreate the chunk.
 //!
 //! Tombstones must not pile up with every chunk that was ever here. Handles of chunks increase, so old ones
 //! are recognised by their number. Below the *horizon*, the store drops the tombstones of absent chunks, and
@@ -11,7 +11,6 @@ use std::collections::{BTreeMap, BTreeSet};
 /// With this many tombstones a checkpoint is due, since it can drop some.
 const TOMBSTONES_MANY: usize = 1 << 18;
 
-/// The tombstones of a store.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tombstones {
     of: BTreeMap<ChunkHandle, Epoch>,
@@ -21,8 +20,8 @@ pub(crate) struct Tombstones {
     old: ChunkHandle,
     /// The next handle that the masters reported at some time, and when that was.
     reported: Option<(Time, ChunkHandle)>,
-    /// Chunks whose tombstones have changed since the last time that some could be dropped, when this many
-    /// records had been queued for the log.
+    /// Chunks whose tombstones have changed since the last `prune`. `since` is the number of records that had
+    /// been queued for the log at that time.
     fresh: BTreeSet<ChunkHandle>,
     since: u64,
 }
@@ -79,7 +78,7 @@ impl Tombstones {
         self.of.len() >= TOMBSTONES_MANY && self.old > self.horizon
     }
 
-    /// Drops what a new checkpoint need not contain. So far `queued` records were queued for the log, and
+    /// Drops the tombstones that a new checkpoint need not contain. So far `queued` records were queued for the log, and
     /// `in_batches` of them are in batches. A tombstone stays as long as an older record could be replayed
     /// after this checkpoint, since that record would contradict a state without it.
     pub fn prune(&mut self, queued: u64, in_batches: u64, is_here: impl Fn(ChunkHandle) -> bool) {
@@ -99,7 +98,6 @@ impl Tombstones {
         self.horizon
     }
 
-    /// All tombstones.
     pub fn all(&self) -> impl ExactSizeIterator<Item = (ChunkHandle, Epoch)> {
         self.of.iter().map(|(handle, epoch)| (*handle, *epoch))
     }

@@ -4,7 +4,6 @@
 
 use common::{ChunkHandle, Mutant, SessionId};
 
-/// Which chunks are that young.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct YoungChunks {
     /// The present lease, and the first handle that the masters have given out during it.
@@ -19,12 +18,13 @@ impl YoungChunks {
         self.since = Some((session, earlier.map_or(next_chunk, |(_, first)| first)));
     }
 
-    /// From now on, they are treated like all others.
+    /// Disables the shortcut: from now on, young chunks need the masters' confirmation, too.
     pub fn confirm_all(&mut self) {
         self.need_confirmation = true;
     }
 
-    /// The lease under which a chunk that its first write creates here needs no confirmation, if there is one.
+    /// The current lease, if the masters created the chunk during it. Such a chunk counts as confirmed when
+    /// its first write creates it here.
     pub fn lease_of(&self, handle: ChunkHandle) -> Option<SessionId> {
         let (session, first) = self.since?;
         (handle >= first && !self.need_confirmation).then_some(session)

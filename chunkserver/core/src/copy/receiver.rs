@@ -26,7 +26,7 @@ use std::collections::BTreeMap;
 /// been able to answer it. It keeps its number. So a late answer still counts, and the primary does not send
 /// the data twice.
 const ASK_AGAIN_MS: u64 = 100;
-/// The same in the last round, in milliseconds. It is shorter because writes wait.
+/// The retry interval in the last round, in milliseconds. It is shorter because writes wait.
 const ASK_AGAIN_PAUSED_MS: u64 = 10;
 /// After a round that copied at most this many bytes, the last one begins.
 const LAST_ROUND_BYTES: u64 = 512 * 1024;
@@ -133,7 +133,8 @@ impl IncomingCopy {
             self.state.set_answers(answers);
         }
         if let Some(sealed) = self.state.config.sealed {
-            // The primary may have dropped what a truncation has removed. An old copy would have outdated data there.
+            // The primary may have freed the data beyond a truncation, where the old copy would still have
+            // outdated data.
             self.state.extents.trim(sealed as u32);
         }
         // The copy serves nothing until an epoch names this store as a replica.
@@ -206,7 +207,7 @@ impl IncomingCopies {
             return;
         }
         if chunks.get(handle).is_some_and(|chunk| chunk.epoch() < epoch && !chunk.state.removed) {
-            // This store was paused, perhaps as the primary, and has not heard that it was removed from the
+            // This store was paused, perhaps as the primary, and does not know yet that it was removed from the
             // chunk.
             chunks.remove_replica(ReplicaRemoval { handle, epoch, discard: false }, OnDurable::None, cx);
         }
@@ -277,7 +278,8 @@ impl IncomingCopies {
         }
     }
 
-    /// The old copy is corrupt, so one that builds on it begins anew.
+    /// Aborts an incoming copy whose base, the outdated local replica, is corrupt. The copy will restart from
+    /// scratch.
     pub fn on_corrupt_base(&mut self, handle: ChunkHandle, chunks: &mut Chunks, cx: &mut Context) {
         if self.0.get(&handle).is_some_and(|incoming| !incoming.installed) {
             self.end(handle, chunks, cx);
@@ -364,7 +366,7 @@ impl IncomingCopies {
         incoming.request(chunks, cx);
     }
 
-    /// The primary sends remembered answers, the last part of a copy.
+    /// Receives a page of the chunk's reply cache, the last part of a copy.
     pub fn on_answers(
         &mut self,
         request: CopyRequestId,
@@ -381,7 +383,7 @@ impl IncomingCopies {
             incoming.answers = Some(answers);
             incoming.request(chunks, cx);
         } else if !incoming.install(answers, chunks, cx) {
-            // It starts again when the masters repeat the instruction.
+            // The copy starts again when the masters repeat the instruction.
             self.end(request.1.handle, chunks, cx);
         }
     }

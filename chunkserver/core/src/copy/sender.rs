@@ -24,8 +24,8 @@ pub(crate) fn open_source<'a>(
         cx.send(to, Peer::CopyRefused { copy, code: Code::StaleEpoch });
         return None;
     }
-    // Perhaps no write has reached this store yet, or it has lost the chunk. It can be the primary all the same, so the
-    // masters are asked.
+    // Perhaps no write has reached this store yet, or it has lost the chunk. It may still be the primary, so
+    // a placeholder queries the masters.
     let mut replica = chunks.open_or_placeholder(copy.handle);
     if replica.can_send_copy(to, copy, cx) { replica.into_primary() } else { None }
 }
@@ -51,7 +51,7 @@ impl OutgoingCopies {
         let at = match self.0.remove(&copy.handle) {
             // Writes wait for the last round, so the copy rate does not delay it.
             _ if is_last_round => cx.now,
-            // A repeated request keeps its turn.
+            // A retry keeps the time slot of the original request.
             Some((at, queued)) if queued.id.1 == copy => at,
             _ => cx.copy_throttle.reserve(cx.now, PIECE_BYTES_MAX as u64),
         };

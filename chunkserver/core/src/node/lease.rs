@@ -12,7 +12,8 @@ use common::{ChunkHandle, ClientId, Mutant, SessionId, Span};
 use std::collections::BTreeSet;
 
 impl Node {
-    /// Has the masters confirm also the chunks that are younger than the lease, as stores of earlier releases do.
+    /// Requires the masters' confirmation even for chunks created during the current lease, as stores of
+    /// earlier releases do.
     pub fn confirm_young_chunks(&mut self) {
         self.cx.young_chunks.confirm_all();
     }

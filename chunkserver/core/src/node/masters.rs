@@ -16,7 +16,8 @@ impl Node {
         answer: Result<ChunkConfig, Refusal>,
     ) {
         let (Some(mut replica), cx) = (self.chunks.open(handle), &mut self.cx) else { return };
-        // A strip only reports that it is corrupt, and does so until it is replaced.
+        // A strip's only query is a corruption report, which repeats until the strip is replaced. The
+        // response needs no handling.
         if !replica.chunk.close_query(number) || handle.is_strip() {
             return;
         }
@@ -79,7 +80,8 @@ impl Node {
         }
     }
 
-    /// No file has a chunk any more. That refuses its changes, but those who wait to read it may do so for a snapshot.
+    /// The chunk no longer belongs to a file. Refuses waiting writes, but retries waiting reads, which may be
+    /// for a snapshot.
     pub(super) fn on_without_file(&mut self, handle: ChunkHandle, number: NonZeroU32) {
         let Some(mut replica) = self.chunks.open(handle) else { return };
         let reads = replica.chunk.take_waiting_reads();
@@ -107,7 +109,8 @@ impl Node {
             primary.continue_seal(&mut chunk, cx);
             primary.query_postponed_length(&mut chunk, cx);
         } else {
-            // Requests that came after it was replaced could not send a query of their own until now.
+            // This store is no longer the primary. Resume the requests that could not query the masters while
+            // this query was pending.
             self.with_replica(handle, |replica, cx| replica.chunk.resume(cx));
         }
     }
@@ -117,8 +120,9 @@ impl Node {
         let Node { chunks, cx, incoming, strips, .. } = self;
         strips.on_removal(order, cx);
         incoming.end_before(order.handle, order.epoch, chunks, cx);
-        // A copy may build on data that is discarded. If only a placeholder is removed, it goes on: otherwise clients that
-        // take this store for a replica could prevent it from becoming one.
+        // Abort an incoming copy, which may build on the discarded data. If only a placeholder is removed,
+        // the copy continues: otherwise clients that mistake this store for a replica could prevent it from
+        // becoming one.
         if chunks.remove_replica(order, ticket, cx) {
             incoming.end(order.handle, chunks, cx);
         }
@@ -130,7 +134,8 @@ impl Node {
         let tombstone = self.cx.tombstones.of(handle);
         if chunk.state.removed && chunk.epoch() < tombstone && !handle.is_strip() && !Mutant::CorruptBase.on()
         {
-            // An old copy is only of use as the start of a new one.
+            // An outdated replica is only useful as the base of an incremental copy, so discard a corrupt
+            // one.
             return self.remove(ReplicaRemoval { handle, epoch: tombstone, discard: true }, OnDurable::None);
         }
         self.incoming.on_corrupt_base(handle, &mut self.chunks, &mut self.cx);

@@ -1,4 +1,4 @@
-//! Passes the messages of other stores to their chunks or copies, and tells these when a connection breaks.
+//! Passes the messages of other stores to their chunks or copies, and notifies them when a connection breaks.
 
 use crate::context::Upstream;
 use crate::copy::sender::open_source;

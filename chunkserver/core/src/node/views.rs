@@ -1,4 +1,4 @@
-//! What others may learn of a node between its steps: statistics, chunks, and whether its invariants hold.
+//! Read-only views of a node between its steps: statistics, chunks, and a check of its invariants.
 
 use crate::node::Node;
 use crate::store::Store;
@@ -14,7 +14,7 @@ use std::ops::Bound;
 /// A chunk as administrators see it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChunkView {
-    /// Its configuration on this store.
+    /// The chunk's configuration on this store.
     pub config: ChunkConfig,
     /// Length of the committed data in bytes.
     pub length: u64,
@@ -33,7 +33,7 @@ pub struct Stats {
     pub used_bytes: u64,
     /// Free bytes in the existing segments for new writes of any length, including those that compaction is about to free.
     pub room_bytes: u64,
-    /// Further free bytes, in runs that are too short for that until compaction has joined them.
+    /// Free bytes in runs that are too short for large writes until compaction has merged them.
     pub stranded_bytes: u64,
     /// Number of segments that can still be allocated, if the disk has space for them.
     pub segments_left: u32,
@@ -64,11 +64,10 @@ pub struct Stats {
     pub scrub_per_mille: u16,
     /// Checksum mismatches found on reads.
     pub corrupt: u64,
-    /// Number of tombstones.
     pub tombstones: u64,
     /// Writes that were committed since the process started: as primary, and as secondary.
     pub writes: [u64; 2],
-    /// Bytes of these writes.
+    /// Bytes of the writes committed since the process started.
     pub written_bytes: u64,
     /// Numbers of records in the batches of the log.
     pub batches: Histogram,
@@ -119,7 +118,7 @@ impl Node {
         later.filter(|chunk| !chunk.is_placeholder()).map(|chunk| chunk.state.reported())
     }
 
-    /// The same for the strips, whose handles follow those of all chunks.
+    /// Like `chunks_after`, for strips, whose handles follow those of all chunks.
     pub fn strips_after(&self, after: ChunkHandle) -> impl Iterator<Item = ReportedStrip> {
         let later =
             self.chunks.range((Bound::Excluded(after.max(ChunkHandle::HOLE.strip(0))), Bound::Unbounded));
@@ -136,16 +135,16 @@ impl Node {
         self.cx.snapshot
     }
 
-    /// The replica for which the writes to a chunk have last waited alone, and since when: all others had them by then.
-    /// `None` if this store is not the chunk's primary, or there was none.
+    /// The last replica that alone delayed the chunk's writes, and since when. `None` if this store is not
+    /// the chunk's primary, or there was no such replica.
     pub fn last_waited_for(&self, handle: ChunkHandle) -> Option<(StoreId, Time)> {
         self.chunks.get(handle)?.primary()?.last_waited_for()
     }
 
-    /// The current statistics.
     pub fn stats(&self) -> Stats {
         let (cx, scrub) = (&self.cx, &self.upkeep.scrub);
-        // Otherwise the masters would take the store for fuller while it makes space.
+        // Count the space that compaction is about to free as free, or the store would look fuller to the
+        // masters while it compacts.
         let (store, freeing) = (Stats::of(&cx.store), self.upkeep.mover.compaction.freeing_bytes());
         Stats {
             used_bytes: store.used_bytes.saturating_sub(freeing),

@@ -1,5 +1,6 @@
-//! Notes of what has changed in the replicas of a store, for the two that must not miss a change. Clients on this host
-//! lose their validity tokens. The next checkpoint writes the new state, and one that is running keeps the old one.
+//! Dirty tracking for the replicas of a store. A change invalidates the validity tokens of clients on this
+//! host, and marks the chunk for the next checkpoint. A checkpoint in progress keeps the state from before
+//! the change.
 
 use crate::replica::{Chunk, Replica};
 use crate::store::state::ChunkState;
@@ -32,7 +33,8 @@ pub(crate) type Replicas = BTreeMap<ChunkHandle, Box<Replica>>;
 #[derive(Clone, Debug)]
 struct FrozenChunks {
     left: Left,
-    /// The states at that position of chunks that have changed since. `None` if a chunk did not exist then.
+    /// For chunks that have changed since the checkpoint's log position, their state at that position. `None`
+    /// if a chunk did not exist then.
     before: BTreeMap<ChunkHandle, Option<Arc<ChunkState>>>,
 }
 
@@ -62,7 +64,8 @@ fn is_in_motion(state: &ChunkState) -> bool {
     state.extents.has_inline() || !state.tail.is_empty()
 }
 
-/// The notes for all replicas of a store. `Chunks` owns them, and lends them with each replica that it opens.
+/// The dirty sets for all replicas of a store. `Chunks` owns them, and lends them with each replica that it
+/// opens.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Changes {
     /// Chunks whose validity tokens no longer hold. It can contain duplicates.
@@ -74,7 +77,7 @@ pub(crate) struct Changes {
 }
 
 impl Changes {
-    /// The notes for the replicas that a store has recovered.
+    /// Builds the dirty sets after recovery.
     pub fn recovered(replicas: &mut Replicas) -> Changes {
         let mut changes = Changes::default();
         for (handle, replica) in replicas.iter_mut().filter(|(_, replica)| is_in_motion(&replica.state)) {
@@ -84,8 +87,8 @@ impl Changes {
         changes
     }
 
-    /// Something has changed that decides whether the chunk may be read: its state, its confirmation, its completeness
-    /// or its role.
+    /// Invalidates the chunk's validity token, because its state, confirmation, completeness or role has
+    /// changed.
     pub(super) fn touch(&mut self, handle: ChunkHandle) {
         if self.touched.last() != Some(&handle) {
             self.touched.push(handle);
@@ -97,7 +100,7 @@ impl Changes {
         self.touched.drain(..)
     }
 
-    /// Neither of the two checkpoint files contains the current state of the chunk.
+    /// Marks the chunk as dirty for both checkpoint files.
     fn add_unwritten(&mut self, handle: ChunkHandle) {
         for file in &mut self.unwritten {
             file.insert(handle);

@@ -1,4 +1,4 @@
-//! What a store has of a chunk in either role, and the requests that wait for it.
+//! The state of a chunk that primaries and secondaries both have, and the requests that wait for the chunk.
 
 use crate::context::{ClientRequest, Completeness, Context, Task};
 use crate::io::{MasterQuery, Output, QueryKind};
@@ -29,7 +29,7 @@ pub(crate) struct Chunk {
     /// The lease under which the masters confirmed the configuration. The store serves reads only if this is
     /// its current lease.
     confirmed: Option<SessionId>,
-    /// Whether it has all writes from before this process.
+    /// Whether the replica has all writes that were acknowledged before this process started.
     completeness: Completeness,
     /// All records up to this one are durable on this store.
     pub durable: Serial,
@@ -104,7 +104,7 @@ impl Chunk {
     }
 
     /// Whether this store is no replica of the chunk in this epoch. In a later epoch than it knows, it may be
-    /// a replica again and not have heard of it yet.
+    /// a replica again and not know it yet.
     pub fn is_removed_at(&self, epoch: Epoch) -> bool {
         self.state.removed && epoch <= self.epoch()
     }
@@ -210,7 +210,7 @@ impl<'a> ChunkMut<'a> {
         self.query_masters(query, cx);
     }
 
-    /// Has the waiting requests handled again when the present handler has returned.
+    /// Schedules the waiting requests to be handled again after the current handler.
     pub fn resume(&self, cx: &mut Context) {
         if !self.waiting.is_empty() {
             cx.defer(Task::Resume(self.handle()));

@@ -1,7 +1,7 @@
 //! A replica that does not match its checksums, or lacks a committed record. It is reported until the masters have removed
 //! it, which they do if enough others are left. Repair then creates a new one.
 //!
-//! A corrupt copy must never become the start of a new one, not even if the masters remove it for another
+//! A corrupt copy must never serve as the base of an incremental copy, not even if the masters remove it for another
 //! reason, and after a restart. So the store keeps on disk which replicas are corrupt: as tombstones with the
 //! epoch of the replica itself. Those of removed replicas are always higher.
 
@@ -16,7 +16,7 @@ use common::Epoch;
 const REPORT_AGAIN_MS: u64 = 500;
 
 impl Chunk {
-    /// The epoch of the tombstone that says that this replica is corrupt. A removed one has none.
+    /// The epoch of the tombstone that would mark this replica as corrupt. `None` for a removed replica.
     pub fn corruption_note(&self) -> Option<Epoch> {
         (!self.state.removed).then_some(self.epoch())
     }
@@ -46,7 +46,7 @@ impl ChunkMut<'_> {
 }
 
 impl ReplicaMut<'_> {
-    /// A read has found a mismatch.
+    /// Marks and reports the replica after a read has found a checksum mismatch.
     pub fn found_corrupt(&mut self, cx: &mut Context) {
         self.chunk.must_be_replaced(cx);
         self.report_corrupt(cx);
@@ -65,7 +65,7 @@ impl ReplicaMut<'_> {
         let is_stuck = self.primary.as_ref().is_some_and(|primary| primary.is_stuck(chunk, cx.now));
         let is_unsettled =
             (cx.lists.busy.contains(&chunk.handle()) || !chunk.waiting.is_empty()) && !is_stuck;
-        // A recovery of the masters can take a removed strip back.
+        // A removed strip still matters: a recovery of the masters can put it back into use.
         let is_used = !chunk.state.removed || chunk.handle().is_strip();
         if is_used && !is_unsettled && cx.in_session().is_some() {
             chunk.query_masters(QueryKind::Corrupt { epoch: chunk.epoch() }, cx);

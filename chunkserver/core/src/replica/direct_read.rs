@@ -30,7 +30,7 @@ impl ReplicaMut<'_> {
         }
     }
 
-    /// The checksums are in memory. The chunk may have changed in the meantime.
+    /// Continues a `Locate` after its checksum pages were loaded. The chunk may have changed in the meantime.
     pub fn on_pages_loaded(&mut self, request: ClientRequest, cx: &mut Context) {
         let Some(request) = self.may_serve(request, cx) else { return };
         match self.at_rest(&request).filter(|all| all.iter().all(|e| cx.store.missing_pages(e).is_empty())) {

@@ -19,7 +19,7 @@ use common::{Code, Epoch, Serial, Span, StoreId, Time};
 /// lost. Each further attempt waits twice as long, because more requests would add to the load of a busy
 /// link.
 const FETCH_AGAIN_MS: u64 = 500;
-/// The time is doubled at most this many times.
+/// The retry interval is doubled at most this many times.
 const FETCH_DOUBLED_MAX: u32 = 4;
 
 /// A record whose data is being fetched.

@@ -8,12 +8,13 @@ use common::wire::ChunkConfig;
 use common::wire::chunk_chunk::{LogPoint, Peer};
 use common::{ChunkHandle, Code, Epoch, Mutant, StoreId};
 
-/// What the store has under the handle of a fork. The node looks that up, since a handler sees no other chunk.
+/// Whether a fork exists on this store, and may still be created. The node looks this up, since a handler
+/// sees no other chunk.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ForkTarget {
     /// The length of the fork in bytes, if it exists.
     pub length: Option<u64>,
-    /// It must not be created any more.
+    /// The fork has or may have had a tombstone, so it must not be created.
     pub is_over: bool,
 }
 
@@ -54,7 +55,7 @@ impl ReplicaMut<'_> {
             return;
         }
         if target.is_over {
-            // For a new epoch, the masters name another fork.
+            // The refusal leads to a new epoch, in which the masters assign the fork another handle.
             return chunk.refuse_apply(from, Code::NoSuchChunk, cx);
         }
         chunk.advance(point.1, cx);

@@ -96,14 +96,15 @@ impl ChunkMut<'_> {
         cx.store.record_later(&record, ticket, cx.now);
     }
 
-    /// Writes were committed, or a copy has arrived. If the chunk remembers many clients, it will forget the idle ones.
+    /// Schedules the expiry of idle clients if the chunk's reply cache is large. Called after commits and
+    /// after a copy is installed.
     pub fn watch_many_clients(&self, cx: &mut Context) {
         if self.state.answers.len() > CHUNK_CLIENTS_MAX {
             cx.watch_clients(self.handle(), self.state.committed());
         }
     }
 
-    /// Forgets the clients that have written nothing after the write `until`.
+    /// Evicts the cached replies of clients that have written nothing after the write `until`.
     pub fn forget_clients(&mut self, until: Option<Serial>, cx: &mut Context) {
         if let Some(until) = until {
             self.state_mut().forget(until);

@@ -1,4 +1,4 @@
-//! What the masters say about a replica: their responses to its queries, and its removal from this store.
+//! Handles the masters' responses to a replica's queries, and the replica's removal from this store.
 
 use crate::context::{Context, Task, refused};
 use crate::replica::ReplicaMut;
@@ -77,8 +77,8 @@ impl ReplicaMut<'_> {
                 primary.on_fence_wait(chunk, config.wait_ms, cx);
                 sealing = config.sealed.map_or(vec![], |_| primary.take_sealing());
             }
-            // Clients that wait for the seal may have requested it before an epoch in which the chunk was
-            // sealed from the start.
+            // Reply to waiting seal requests even if the sealed length is unchanged: the current epoch may
+            // have begun with the chunk already sealed.
             if let Some(length) = config.sealed
                 && (!sealing.is_empty() || chunk.config().sealed != config.sealed)
             {

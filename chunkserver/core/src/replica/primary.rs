@@ -44,12 +44,12 @@ pub(crate) struct Primary {
     recovered_upto: Serial,
     /// When the chunk last made progress: a commit, a step of a takeover, or the first write after a pause.
     progress: Time,
-    /// The replica that was last reported to the masters because it did not do its part.
+    /// The replica that was last reported to the masters as unresponsive.
     last_suspect: Option<StoreId>,
     /// The last data that was sent for a copy: the receiver, the number of its request, and the time.
     last_copy_sent: Option<(StoreId, u64, Time)>,
-    /// According to the masters, the snapshots up to this number do not need the chunk as it is. `None` means
-    /// that the masters must be asked before the next write in any case.
+    /// According to the masters, snapshots up to this number need no fork of the chunk. `None` forces a query
+    /// before the next write.
     snapshot: Option<u64>,
     /// Requests for the chunk's length after a truncation.
     truncations: Truncations,
@@ -73,7 +73,7 @@ impl Primary {
         matches!(self.phase, TakeoverPhase::Serving)
     }
 
-    /// Whether it knows every acknowledged write. It does not know them before it has committed the records that it
+    /// Whether the primary knows every acknowledged write. It does not know them before it has committed the records that it
     /// adopted in the takeover.
     pub fn is_authoritative(&self, chunk: &Chunk) -> bool {
         self.is_serving() && (chunk.state.committed() >= self.recovered_upto || Mutant::ReadUnresolved.on())

@@ -51,7 +51,7 @@ impl ReplicaMut<'_> {
         }
     }
 
-    /// Whether it is certain, without a question to the primary, that the committed data contains every acknowledged write.
+    /// Whether it is certain, without a request to the primary, that the committed data contains every acknowledged write.
     pub(super) fn is_settled(&self) -> bool {
         self.chunk.state.tail.is_empty() && self.chunk.completeness() != Completeness::Doubtful
             || self.is_authoritative()
@@ -191,7 +191,7 @@ impl Chunk {
             return cx.reply(request.reply_to, ClientChunkReply::Data { pieces: vec![] });
         }
         if to > self.state.kept_length() {
-            // The file was truncated, and the reader has not heard of it.
+            // The file was truncated, and the reader still has the old length.
             return cx.refuse(request, Code::BeyondEnd);
         }
         let parts = parts_of(self.state.extents.range(from, to), from, to);

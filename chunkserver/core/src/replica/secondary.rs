@@ -27,7 +27,7 @@ pub(crate) struct QueuedApply {
 pub(crate) struct Apply {
     pub write: QueuedApply,
     pub epoch: Epoch,
-    /// The origin of the record before it.
+    /// The origin of the preceding record, for the log matching check.
     pub after: Origin,
     /// The primary's commit point.
     pub committed: Serial,
@@ -148,8 +148,8 @@ impl ChunkMut<'_> {
         self.advance(committed, cx);
         self.rest();
         if self.state.tail.is_empty() && self.logged_commit < self.state.committed() {
-            // After a restart, the store then knows that all its records are committed, and can serve reads
-            // without a request to the primary.
+            // Log the commit point, so that after a restart the store can serve reads without asking the
+            // primary.
             self.log_commit(OnDurable::None, cx);
         }
         if nonce > 0 {
@@ -180,7 +180,7 @@ impl ReplicaMut<'_> {
     pub fn on_new_epoch(&mut self, config: ChunkConfig, cx: &mut Context) {
         if self.primary.as_ref().is_some_and(|primary| primary.is_deleted()) && config.sealed.is_none() {
             // This store may have promised a client that no further write is acknowledged. The new primary gets no
-            // answer, turns to the masters, and learns there that the chunk is deleted. That of a sealed chunk asks
+            // answer, turns to the masters, and learns there that the chunk is deleted. The new primary of a sealed chunk asks
             // them anyway, and must be able to take over, since a snapshot may still need the chunk.
             return;
         }

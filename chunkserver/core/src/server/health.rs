@@ -1,4 +1,4 @@
-//! Whether a store is well enough for a lease. With a lease, clients are sent to the store, and a store that
+//! Whether a store is healthy enough for a lease. With a lease, clients are sent to the store, and a store that
 //! hangs would keep them waiting.
 
 use common::limits::{DEAD_MS, DISK_HUNG_MS, DISK_LATE_MS};
@@ -19,9 +19,7 @@ pub struct Health {
 /// Why the lease of a store is not renewed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unfit {
-    /// A disk operation is stalled.
     DiskStalled,
-    /// The store accepts no connections.
     NotAccepting,
 }
 

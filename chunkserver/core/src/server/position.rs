@@ -20,11 +20,11 @@ pub struct RecordedPosition(u64);
 /// The result of the comparison before a registration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Comparison {
-    /// The store has all that the masters know of, and may register.
+    /// The store's log reaches the position that the masters have recorded, so the store may register.
     Complete,
     /// The store lacks records that it has acknowledged: its log had reached this position.
     Behind(u64),
-    /// The masters have not told the position, so the store must not register yet.
+    /// The masters have not returned the position, so the store must not register yet.
     Unanswered,
 }
 

@@ -21,16 +21,16 @@ pub struct HeartbeatAnswer {
     pub session: SessionId,
     /// When the heartbeat was sent.
     pub sent: Time,
-    /// The answer. The I/O layer uses the table of stores in it.
+    /// The body of the reply. The I/O layer reads its table of store addresses.
     pub renewal: Renewal,
     /// Chunks whose files were truncated since the last answer. `None` means that it may be any chunk of
     /// which this store is the primary.
     pub truncated: Option<Vec<ChunkHandle>>,
-    /// The truncations of which the store has heard with this answer.
+    /// The position in the masters' list of truncations that this reply brings the store to.
     pub heard: TruncationCursor,
-    /// The store's parts in all jobs for coded chunks.
+    /// The store's assignments in all erasure-coding jobs.
     pub jobs: Vec<JobPart>,
-    /// The fences after those that the heartbeat has named.
+    /// The fences that are newer than the last one that the heartbeat acknowledged.
     pub fences: Vec<Fence>,
 }
 
@@ -59,13 +59,12 @@ impl HeartbeatAnswer {
 /// A renewal that has taken effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Renewed {
-    /// The lease.
     pub session: SessionId,
     /// The store may serve until this time.
     pub until: Time,
     /// Removals that are durable now. The next heartbeat confirms them.
     pub removals: Vec<ReplicaRemoval>,
-    /// The truncations of which the store has heard. The next heartbeat names them.
+    /// The position of the last truncation received. The next heartbeat acknowledges it.
     pub heard: TruncationCursor,
     /// The fences that the store enforces. The next heartbeat of this lease names them.
     pub fences: EnforcedFences,
@@ -82,7 +81,8 @@ pub(crate) enum RenewalStep {
     Truncate(Option<Vec<ChunkHandle>>),
     /// Carry out these removals, and report each with `Lease::on_durable`.
     Remove(Vec<ReplicaRemoval>),
-    /// Become a replica of these chunks, and of no others. Take these parts in jobs, and no others.
+    /// The complete lists of repairs and erasure-coding jobs for this store. Any others in progress are
+    /// aborted.
     Copy(Vec<RepairInstruction>, Vec<JobPart>),
     /// The lease is extended. The next chunk that the masters create has this handle or a higher one.
     Extend(Renewed, ChunkHandle),
@@ -99,7 +99,6 @@ struct Extension {
     next_heartbeat: Option<Span>,
 }
 
-/// The lease of a store.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Lease {
     /// The lease that the store received last. Answers to heartbeats of earlier ones change nothing.
@@ -109,11 +108,11 @@ pub(crate) struct Lease {
     /// The lease under which the store serves, and until when. After a registration this is the earlier
     /// lease, until the new one is renewed for the first time.
     held: Option<(SessionId, Time)>,
-    /// When the last heartbeat was sent whose answer has counted.
+    /// Send time of the latest heartbeat whose reply was accepted. Replies to older heartbeats are ignored.
     answered: Time,
     /// The last snapshot that the masters have named.
     snapshot: u64,
-    /// All fences of which the store has heard, and the number of the last one that came under this lease. Masters that were
+    /// All fences that the store has received, and the number of the last one that came under this lease. Masters that were
     /// restored from a backup use numbers again.
     fences: Fences,
     last_fence: u64,
@@ -121,7 +120,7 @@ pub(crate) struct Lease {
     pending: BTreeSet<ReplicaRemoval>,
     /// Removals that are durable, and that no `Renewed` has named yet.
     durable: Vec<ReplicaRemoval>,
-    /// Waits for `pending`.
+    /// The lease extension that takes effect once `pending` is empty.
     extension: Option<Box<Extension>>,
 }
 
@@ -138,7 +137,7 @@ impl Lease {
             .map(|(session, _)| session)
     }
 
-    /// The ids under which the store takes no writes.
+    /// The fenced client ids, whose writes the store refuses.
     pub fn fences(&self) -> &Fences {
         &self.fences
     }
@@ -160,7 +159,7 @@ impl Lease {
     /// Handles the masters' answer to a heartbeat.
     pub fn on_answer(&mut self, answer: HeartbeatAnswer) -> Vec<RenewalStep> {
         let HeartbeatAnswer { session, sent, renewal, truncated, heard, jobs, fences } = answer;
-        // Only a registered store sends heartbeats.
+        // A reply proves that the store has registered for this lease.
         self.begin(session);
         if session < self.session || self.is_over || sent < self.answered {
             return vec![];
@@ -207,7 +206,7 @@ impl Lease {
         self.extend()
     }
 
-    /// Extends the lease, unless there is no answer that does, or removals are not durable yet.
+    /// Applies the pending extension, if there is one and all removals are durable.
     fn extend(&mut self) -> Vec<RenewalStep> {
         let Some(extension) = self.extension.take_if(|_| self.pending.is_empty()) else {
             return vec![];
@@ -222,7 +221,7 @@ impl Lease {
         self.held = Some((self.session, until));
         let mut removals = std::mem::take(&mut self.durable);
         removals.truncate(REMOVALS_MAX);
-        // The node adds the uncommitted writes.
+        // `Node::on_renewed` fills in `uncommitted`.
         let fences = EnforcedFences { number: self.last_fence, uncommitted: vec![] };
         let renewed = Renewed { session: self.session, until, removals, heard, fences, next_heartbeat };
         vec![RenewalStep::Copy(repairs, jobs), RenewalStep::Extend(renewed, next_chunk)]

@@ -21,7 +21,6 @@ const LOOKS_MAX: u32 = 64;
 /// A run of blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Blocks {
-    /// The segment.
     pub segment: u32,
     /// First block.
     pub block: u32,
@@ -49,7 +48,7 @@ impl Blocks {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Window {
     pub segment: u32,
-    /// Its position in the segment.
+    /// Index of the window in the segment.
     pub number: u32,
 }
 
@@ -118,8 +117,7 @@ impl Alloc {
         Blocks { segment, block: self.head_blocks(), count: self.data_blocks() }
     }
 
-    /// Whether a free run is a hole: it is too short for the largest write, and data follows it. A rest at the end of a
-    /// segment is none, since large writes would leave it again.
+    /// Whether a free run is a hole: it is too short for the largest write, and data follows it. The remainder at the end of a segment does not count, since large writes would leave it again.
     pub(crate) fn is_hole(&self, run: Blocks) -> bool {
         run.count < ROOMY_BLOCKS && u64::from(run.block + run.count) < self.segment_bytes / BLOCK_BYTES as u64
     }
@@ -129,7 +127,7 @@ impl Alloc {
         self.hole_blocks * BLOCK_BYTES as u64
     }
 
-    /// Compaction is emptying these windows, and no others.
+    /// Replaces the set of windows that compaction is emptying.
     pub(crate) fn set_victims(&mut self, victims: BTreeSet<Window>) {
         self.victims = victims;
     }
@@ -182,7 +180,7 @@ impl Alloc {
         self.hollow.insert(segment);
     }
 
-    /// Whether a segment has its space.
+    /// Whether a segment exists and has not been released to the file system.
     pub fn is_present(&self, segment: u32) -> bool {
         segment < self.segments() && !self.hollow.contains(&segment)
     }
@@ -275,7 +273,7 @@ impl Alloc {
 
     fn take_outside_victims(&mut self, count: u32, is_last: bool) -> Option<Blocks> {
         let (short, there_are) = match is_last {
-            // Leave runs that can hold a full fragment to the fragments.
+            // The store is full, so keep the runs that can hold a whole fragment for large writes.
             true => (PIECE_BLOCKS, self.short_blocks >= u64::from(count)),
             false => (ROOMY_BLOCKS, self.is_scattered()),
         };
@@ -364,7 +362,7 @@ impl Alloc {
         Some(at)
     }
 
-    /// Those of these blocks that are free, in order.
+    /// The free runs within `at`, in order.
     pub(crate) fn free_within(&self, at: Blocks) -> impl Iterator<Item = Blocks> {
         let end = at.block + at.count;
         let runs = self.free.get(at.segment as usize).into_iter().flat_map(move |free| {
@@ -374,7 +372,7 @@ impl Alloc {
         parts.filter(|(from, to)| from < to).map(move |(block, to)| Blocks { block, count: to - block, ..at })
     }
 
-    /// Allocates those of these blocks that are free.
+    /// Allocates the free blocks within `at`, and returns them.
     pub fn take_rest(&mut self, at: Blocks) -> Vec<Blocks> {
         let rest: Vec<Blocks> = self.free_within(at).collect();
         for blocks in &rest {
@@ -388,7 +386,7 @@ impl Alloc {
         self.shared.get(&(segment, block)).map_or(1, |more| more + 1)
     }
 
-    /// One more extent refers to this block.
+    /// Increments the reference count of a block.
     pub fn share(&mut self, segment: u32, block: u32) {
         *self.shared.entry((segment, block)).or_insert(0) += 1;
     }

@@ -1,4 +1,4 @@
-//! The answers that a chunk remembers, so that a write takes effect once even if its client sends it again.
+//! A chunk's reply cache, which makes a write take effect once even if its client sends it again.
 //!
 //! A client retries a write for at most `CLIENT_RETRY_MS`. The chunk keeps a client's answers for
 //! `CHUNK_ANSWERS_MS` after its last write, however many other clients write. A primary without space for
@@ -22,7 +22,7 @@ impl ChunkState {
         self.answers = answers;
     }
 
-    /// The answers to one client.
+    /// The cached replies of one client.
     pub fn answers_of(&self, client: ClientId) -> Option<&Answers> {
         let at = self.answers.binary_search_by_key(&client, |a| a.client).ok()?;
         Some(&self.answers[at])
@@ -64,9 +64,9 @@ impl ChunkState {
             let dropped = of_client.answers.remove(0);
             of_client.lowest = of_client.lowest.max(dropped.seq + 1);
         }
-        // A primary admits only half as many. A replay of the log can exceed that, since the log also
-        // contains writes of clients that were forgotten later. These are the first to be dropped here as
-        // well.
+        // A primary admits at most `CHUNK_ANSWERS_KEPT` replies. Log replay can exceed that, since the log
+        // also has writes of clients that expired later. At twice the limit, evict the client that has been
+        // idle longest.
         let are_too_many = self.count() > 2 * CHUNK_ANSWERS_KEPT;
         if are_too_many || Mutant::ForgetClients.on() && self.answers.len() > CHUNK_CLIENTS_MAX {
             let idle = (0..self.answers.len()).min_by_key(|at| last_write(&self.answers[*at]));

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 /// is full again. So large files are at most twice as long as necessary.
 const CHANGES_BLOCKS: u32 = 8;
 
-/// What this process of the store has written into one of the files.
+/// The length and last checkpoint of a checkpoint file that this process has written.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Written {
     /// Sequence number of the last checkpoint in the file.
@@ -29,7 +29,8 @@ pub(crate) struct Written {
 }
 
 impl Written {
-    /// A checkpoint was written that ends at this block. Without `before`, it is a full one.
+    /// The state of the file after a checkpoint that ends at block `blocks`. `before` is `None` for a full
+    /// checkpoint.
     pub fn after(before: Option<Written>, sequence: u64, blocks: u32) -> Written {
         Written { sequence, whole: before.map_or(blocks, |b| b.whole), blocks }
     }
@@ -66,11 +67,11 @@ pub fn checkpoint_block(sequence: u64, index: u32, last: bool, entries: &[Vec<u8
 
 /// The content of a checkpoint file.
 pub(super) struct Loaded {
-    /// Sequence number of the last checkpoint in it.
+    /// Sequence number of the last checkpoint in the file.
     pub sequence: u64,
-    /// Incarnation of the store that wrote it, or 0 if it does not say.
+    /// Incarnation of the store that wrote the checkpoint, or 0 if it is not recorded.
     by: u64,
-    /// Whether that checkpoint is a full one.
+    /// Whether the last checkpoint in the file is full, not incremental.
     pub is_full: bool,
     /// Log position at which replay starts.
     pub position: u64,
@@ -120,7 +121,7 @@ impl Loaded {
     }
 }
 
-/// A valid block.
+/// A decoded checkpoint block whose checksum matches.
 struct Block {
     head: CheckpointHead,
     entries: Vec<CheckpointEntry>,
@@ -160,7 +161,7 @@ impl Reader<'_, '_> {
         match self.checkpoints(slot, u32::MAX)? {
             Ok(loaded) => Ok(Some(loaded)),
             Err(0) => Ok(None),
-            // The last one is incomplete. Use the complete ones before it.
+            // The last checkpoint is incomplete. Use the complete ones before it.
             Err(whole) => Ok(self.checkpoints(slot, whole)?.ok()),
         }
     }

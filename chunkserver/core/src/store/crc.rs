@@ -16,7 +16,7 @@ pub type PageKey = (u32, u32);
 struct Dirty {
     crcs: Vec<u32>,
     known: Vec<bool>,
-    /// Version of the page on disk that contains them, once a checkpoint has written it.
+    /// Version of the page on disk that contains these checksums, once a checkpoint has written it.
     written: u64,
 }
 
@@ -31,9 +31,9 @@ impl std::fmt::Debug for Dirty {
 /// The checksums of all blocks of a store.
 #[derive(Clone, Debug, Default)]
 pub struct CrcTable {
-    /// Set since the last checkpoint began.
+    /// Checksums set since the last checkpoint began.
     fresh: BTreeMap<PageKey, Dirty>,
-    /// Set before that. The current checkpoint is writing them.
+    /// Checksums that the checkpoint in progress is writing.
     frozen: BTreeMap<PageKey, Dirty>,
     cache: BTreeMap<PageKey, (Page, u64)>,
     by_use: BTreeSet<(u64, PageKey)>,
@@ -123,7 +123,7 @@ impl CrcTable {
         page
     }
 
-    /// The checkpoint is durable, and the frozen pages with it. Returns these. Removes pages from the cache
+    /// Called when the checkpoint is durable. Returns the keys of the frozen pages, and evicts cached pages
     /// that were read before the checkpoint wrote them.
     pub fn thaw(&mut self) -> Vec<PageKey> {
         let thawed = std::mem::take(&mut self.frozen);

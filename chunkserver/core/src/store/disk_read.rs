@@ -5,8 +5,8 @@ use bytes::Bytes;
 use common::Mutant;
 use common::limits::BLOCK_BYTES;
 
-/// Takes the place of a block that cannot be read. It is no valid checksum page. If it matches the checksum of a
-/// block of data, it is that data.
+/// Substitute for an unreadable block. It never decodes as a checksum page, and passes a data checksum only
+/// if the data really was all 0xff.
 const UNREADABLE: [u8; BLOCK_BYTES] = [0xff; BLOCK_BYTES];
 
 /// A read in progress.
@@ -14,7 +14,7 @@ const UNREADABLE: [u8; BLOCK_BYTES] = [0xff; BLOCK_BYTES];
 pub struct DiskRead {
     offset: u64,
     len: u32,
-    /// The blocks so far, once the read as a whole has failed.
+    /// The data read so far in the block-by-block retry. `None` until the first attempt has failed.
     blocks: Option<Vec<u8>>,
 }
 

@@ -18,7 +18,6 @@ use common::{ChunkHandle, Epoch, Serial};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 #[repr(u16)]
 pub enum FormatVersion {
-    /// The first version.
     V1 = 1,
 }
 
@@ -54,7 +53,6 @@ impl BatchHeader {
         (BATCH_HEADER_BYTES as u64 + self.body_len as u64).next_multiple_of(BLOCK_BYTES as u64)
     }
 
-    /// Encodes the header.
     pub fn encode(&self) -> [u8; BATCH_HEADER_BYTES] {
         let mut out = [0; BATCH_HEADER_BYTES];
         out[0..4].copy_from_slice(&BATCH_MAGIC.to_le_bytes());
@@ -103,23 +101,20 @@ pub enum Record {
     Config(ChunkConfig),
     /// A write, which is not committed yet.
     Write {
-        /// The chunk.
         handle: ChunkHandle,
-        /// Its sequence number, request and range.
+        /// The write's sequence number, request and range.
         op: WriteOp,
-        /// Where its data is.
+        /// Where the write's data is.
         place: RecordPlace,
     },
     /// All writes up to this one are committed.
     Committed {
-        /// The chunk.
         handle: ChunkHandle,
         /// Sequence number of the last committed write.
         serial: Serial,
     },
     /// A takeover has removed the uncommitted writes after this one.
     TruncateTail {
-        /// The chunk.
         handle: ChunkHandle,
         /// Sequence number of the last write to keep.
         keep: Serial,
@@ -127,7 +122,6 @@ pub enum Record {
     /// The store is no replica of the chunk from this epoch on, but keeps its copy. `Epoch::DELETED` deletes
     /// the chunk.
     Removed {
-        /// The chunk.
         handle: ChunkHandle,
         /// The tombstone: the lowest epoch in which the store accepts the chunk again.
         epoch: Epoch,
@@ -141,7 +135,6 @@ pub enum Record {
     },
     /// The store is no replica of the chunk from this epoch on, and has dropped its copy.
     Discarded {
-        /// The chunk.
         handle: ChunkHandle,
         /// The tombstone: the lowest epoch in which the store accepts the chunk again.
         epoch: Epoch,
@@ -149,9 +142,9 @@ pub enum Record {
     /// A new chunk with the same data as this one, made for a snapshot or clone. All writes of the original
     /// are committed.
     Fork {
-        /// The original.
+        /// The chunk that is forked.
         handle: ChunkHandle,
-        /// Its last write.
+        /// The last write of the forked chunk.
         point: LogPoint,
         /// Configuration of the new chunk.
         config: ChunkConfig,
@@ -159,8 +152,8 @@ pub enum Record {
 }
 
 impl Record {
-    /// Says that checkpoints before this one refer to blocks that get other data, although the log does not say so. It
-    /// has the form of a commit point of no chunk, which earlier builds skip.
+    /// A record that forbids recovery from checkpoints older than `sequence`, whose blocks are about to be
+    /// reused. It is encoded as a commit point of no chunk, which earlier builds skip.
     pub(crate) fn needing_checkpoint(sequence: u64) -> Record {
         Record::Committed { handle: ChunkHandle::HOLE, serial: Serial(sequence) }
     }
@@ -212,7 +205,6 @@ impl Record {
 pub enum RecordPlace {
     /// In the log record.
     Inline {
-        /// The bytes.
         data: Inline,
         /// One CRC-32C for each checksum block.
         crcs: Vec<u32>,
@@ -243,9 +235,8 @@ bincode::impl_borrow_decode!(Inline);
 /// Consecutive bytes in an extent segment, from the start of a block on.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Run {
-    /// The segment.
     pub segment: u32,
-    /// Its first block.
+    /// First block of the run within the segment.
     pub block: u32,
     /// Length in bytes.
     pub len: u32,
@@ -312,7 +303,6 @@ impl Page {
         Page { version: 0, number, crcs: vec![0; PAGE_CRCS] }
     }
 
-    /// Encodes the page.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(BLOCK_BYTES);
         out.extend_from_slice(&self.version.to_le_bytes());
@@ -343,7 +333,8 @@ impl Page {
             false => Page::decode(copy).filter(|p| p.number == number).map(|p| p.version),
         };
         let (a, b) = (version(&pair[..BLOCK_BYTES])?, version(&pair[BLOCK_BYTES..])?);
-        // Only version 1 has a twin of zeros. Other zeros are damage, such as a replaced sector.
+        // Only at version 1 is the page's other copy still all zeros. Otherwise zeros mean damage, such as a
+        // remapped sector.
         (a.min(b) > 0 || a.max(b) == 1).then_some(a.max(b))
     }
 
@@ -384,7 +375,6 @@ pub struct CheckpointHead {
 }
 
 impl CheckpointHead {
-    /// Encodes the head.
     pub fn encode(&self) -> [u8; CHECKPOINT_HEAD_BYTES] {
         let mut out = [0; CHECKPOINT_HEAD_BYTES];
         out[0..4].copy_from_slice(&CHECKPOINT_MAGIC.to_le_bytes());
@@ -457,7 +447,6 @@ pub enum CheckpointEntry {
 /// A chunk in a checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ChunkDump {
-    /// Its configuration.
     pub config: ChunkConfig,
     /// Whether the store is no replica of the chunk any more.
     pub removed: bool,

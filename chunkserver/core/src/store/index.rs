@@ -16,7 +16,6 @@ const MERGED_BYTES_MAX: u32 = 8 * 1024 * 1024;
 /// Data that is only in memory and in the log, until a checkpoint writes it back.
 #[derive(Debug, PartialEq, Eq)]
 pub struct InlineRun {
-    /// The data.
     pub data: Bytes,
     /// One CRC-32C for each checksum block.
     pub crcs: Vec<u32>,
@@ -27,12 +26,11 @@ pub struct InlineRun {
 pub enum Location {
     /// In an extent segment, from this block on.
     Disk {
-        /// The segment.
         segment: u32,
-        /// Its first block.
+        /// First block of the run within the segment.
         block: u32,
     },
-    /// Not written back yet.
+    /// In memory and in the log, not yet written back to an extent segment.
     Memory(Arc<InlineRun>),
 }
 
@@ -251,13 +249,13 @@ impl Extents {
         self.leaves.last().map_or(0, |leaf| end_of(leaf))
     }
 
-    /// The end after `trim`, or `None` if no data reaches this length. If a hole lies there, one byte behind it stays, so
-    /// that the hole can still be told from what was dropped.
+    /// Where the extents would end after `trim(length)`, or `None` if no data reaches `length`. If `length`
+    /// falls into a hole, one byte after the hole is kept, to distinguish the hole from trimmed data.
     pub fn end_for(&self, length: u32) -> Option<u32> {
         Some(length.max(self.iter_from(length.checked_sub(1)?).next()?.offset + 1))
     }
 
-    /// Drops the data behind this length. Returns the blocks to which that has referred.
+    /// Removes the data beyond `length`, and returns its blocks.
     pub fn trim(&mut self, length: u32) -> Vec<Blocks> {
         let Some(end) = self.end_for(length) else { return vec![] };
         let first = self.leaves.partition_point(|leaf| end_of(leaf) < end);

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 
 /// Maximum bytes of records that wait for the disk. Above it, the store's primaries refuse new writes.
 const QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// A record that nobody waits for is written with others, or alone after this many milliseconds.
+/// A lazy record is written with the next batch, or alone after this many milliseconds.
 const LATER_MS: u64 = 20;
 
 #[derive(Clone, Debug)]
@@ -19,7 +19,7 @@ struct Queued<T> {
     record: Vec<u8>,
     has_extents: bool,
     ticket: T,
-    /// Until then nobody waits for the record. `None` if somebody does.
+    /// The deadline for writing a lazy record. `None` if the record is urgent.
     later: Option<Time>,
 }
 
@@ -38,11 +38,11 @@ pub struct Log<T> {
     queue_bytes: usize,
     /// Number of records that were ever queued.
     queued: u64,
-    /// Number of queued records that somebody waits for.
+    /// Number of queued records that must be written at once.
     urgent: usize,
-    /// Tickets of the batch that is being written, and whether somebody waits for one of its records.
+    /// Tickets of the batch that is being written, and whether it has an urgent record.
     flight: Option<(Vec<T>, bool)>,
-    /// The end of the last durable batch that somebody has waited for, or that recovery has found.
+    /// The end of the last durable batch with an urgent record, or that recovery has found.
     acknowledged: u64,
     /// Numbers of records in the batches so far.
     pub batches: Histogram,
@@ -153,7 +153,7 @@ impl<T> Log<T> {
         self.segment_bytes * self.segments
     }
 
-    /// A durable checkpoint contains everything before `position`.
+    /// Frees the log before `position`, which a durable checkpoint covers.
     pub fn truncate(&mut self, position: u64) {
         assert!(self.tail <= position && position <= self.head);
         self.tail = position;

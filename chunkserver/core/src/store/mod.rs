@@ -39,10 +39,10 @@ use std::sync::Arc;
 
 /// Allocate the next extent segment when less than this part (one half) of a segment is free.
 const AHEAD_PARTS: u64 = 2;
-/// After the file system has refused a new segment, try again this much later: others may have freed space.
+/// After the file system has refused a new segment, try again this much later: other programs may have freed space.
 const ROOM_AGAIN: Span = Span::from_ms(5000);
 
-/// Low bits of the numbers of reads and requests. They last for four months at 100,000 per second. The other
+/// Bits of the counter in the ids of reads and requests. They last for four months at 100,000 per second. The other
 /// 24 bits hold the incarnation, enough for 16 million starts.
 const JOB_BITS: u32 = 40;
 
@@ -94,10 +94,9 @@ impl Default for StoreConfig {
     }
 }
 
-/// What follows when a record is durable.
+/// A ticket attached to a log record: the action to take once the record is durable.
 #[derive(Clone, Debug, PartialEq)]
 pub enum OnDurable {
-    /// Nothing.
     None,
     /// This write is durable on this replica.
     Write(ChunkHandle, LogPoint),
@@ -105,7 +104,7 @@ pub enum OnDurable {
     Config(ChunkHandle, Epoch),
     /// A takeover under this epoch has durably removed uncommitted records.
     TailTruncated(ChunkHandle, Epoch),
-    /// An instruction of the masters has been carried out.
+    /// The removal of a replica that the masters ordered is durable.
     Removal(ReplicaRemoval),
     /// A commit point is durable, so these blocks, which it replaced, can be freed.
     Free(Vec<Blocks>),
@@ -113,9 +112,9 @@ pub enum OnDurable {
     Forked {
         /// The original chunk.
         of: ChunkHandle,
-        /// Its epoch.
+        /// The epoch of the original chunk.
         epoch: Epoch,
-        /// The copy.
+        /// Handle of the fork.
         to: ChunkHandle,
     },
     /// A copy from another replica is complete, and these blocks of the old copy can be freed.
@@ -153,7 +152,7 @@ pub enum SpaceClass {
     Reserved,
 }
 
-/// Which data was written.
+/// A ticket attached to a write into extents, which routes its completion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnWritten {
     /// A fragment that a client pushed; it is staged until its `Write` arrives.
@@ -194,7 +193,7 @@ enum Op {
     CheckpointSync,
 }
 
-/// What is read.
+/// The purpose of a disk read.
 #[derive(Clone, Debug)]
 enum ReadOf {
     Data {
@@ -217,15 +216,12 @@ struct DeferredFree {
 /// The reads that wait for each checksum page.
 type PageWaiters = BTreeMap<crc::PageKey, Vec<u64>>;
 
-/// The store.
 #[derive(Clone, Debug)]
 pub struct Store {
     config: StoreConfig,
-    /// The log.
     pub log: Log<OnDurable>,
     /// Free blocks.
     pub alloc: Alloc,
-    /// Checksums.
     pub crcs: CrcTable,
     next_token: Token,
     ops: BTreeMap<Token, (FileRef, Op)>,
@@ -245,7 +241,7 @@ pub struct Store {
     flushing: Option<(Time, bool)>,
     /// An extent segment is being allocated or released.
     resizing: bool,
-    /// Since when there has been more than enough free space.
+    /// Since when the store has had enough free space to release a segment.
     spare: Option<Time>,
     /// When the file system last refused a new segment; `None` if there has been space since then.
     full: Option<Time>,
@@ -281,7 +277,6 @@ impl Store {
         }
     }
 
-    /// Its configuration.
     pub fn config(&self) -> &StoreConfig {
         &self.config
     }
@@ -291,7 +286,7 @@ impl Store {
         self.failed.as_deref()
     }
 
-    /// Gives up the disk, for this reason.
+    /// Marks the store as failed. Only the first reason is kept.
     pub fn fail(&mut self, why: String) {
         self.failed.get_or_insert(why);
     }
@@ -328,7 +323,7 @@ impl Store {
         (self.alloc.roomy_bytes().min(self.free_for_new()), left)
     }
 
-    /// Free bytes in holes, as far as they would add to the room if they were in long runs.
+    /// Free bytes in holes that compaction could make usable for large writes.
     pub fn stranded_bytes(&self) -> u64 {
         self.alloc.hole_bytes().min(self.free_for_new() - self.room().0)
     }
@@ -344,8 +339,8 @@ impl Store {
         self.segments_on_disk = segments;
     }
 
-    /// How many more segments the store would give back if they were empty. They count from half of `release_ms` on, so
-    /// that there is time to empty them.
+    /// How many more segments the store would release if they were empty. This is 0 until half of
+    /// `release_ms` has passed, which leaves compaction the other half to empty them.
     pub(crate) fn surplus_segments(&self, now: Time) -> u32 {
         if self.spare.is_none_or(|since| now.since(since) < Span::from_ms(self.config.release_ms / 2)) {
             return 0;
@@ -525,8 +520,7 @@ impl Store {
             })
         });
         self.free_deferred();
-        // Another page may have displaced this one from the cache since it was read. The caller repeats the
-        // read.
+        // A checksum page may have been evicted since it was loaded. `Busy` makes the caller retry the read.
         Some(if unknown { Err(Code::Busy) } else { result })
     }
 
@@ -577,7 +571,7 @@ impl Store {
         self.submit_read(key.0, page_read(key), ReadOf::CheckpointPage(key), out);
     }
 
-    /// For the checkpoint: it is durable, so the log before `position` can be reused.
+    /// Called when a checkpoint is durable: the log before `position` can be reused.
     pub fn checkpoint_counts(&mut self, position: u64) {
         self.log.truncate(position);
         for key in self.crcs.thaw() {
@@ -658,7 +652,7 @@ impl Store {
         self.release(now, out);
     }
 
-    /// Releases the space of an empty segment if there has been more than enough without it for `release_ms`.
+    /// Releases an empty segment to the file system once the store has had surplus space for `release_ms`.
     fn release(&mut self, now: Time, out: &mut Outbox) {
         // At least one segment's worth of space stays free. A new segment is allocated only below half of
         // that, so the store does not allocate and release in turn.
@@ -669,14 +663,15 @@ impl Store {
         let is_used = |segment: &u32| self.resizing || self.crcs.is_writing(*segment);
         if let Some(segment) = self.alloc.last_empty().filter(|segment| is_due && !is_used(segment)) {
             self.alloc.hollow_out(segment);
-            // Their pages would need new space, and a full disk has none.
+            // Discard the segment's dirty checksums: writing their pages would need new space, and a full
+            // disk has none.
             self.crcs.forget(segment);
             self.resizing = true;
             self.submit(FileRef::Extents(segment), DiskKind::Release, Op::Release, out);
         }
     }
 
-    /// Takes the result of a disk operation, and returns what the node must know.
+    /// Takes the result of a disk operation, and returns the events for the node.
     pub fn done(&mut self, now: Time, done: DiskDone, out: &mut Outbox) -> Vec<StoreEvent> {
         let (file, op) = self.ops.remove(&done.token).expect("an operation is done once");
         if let Op::Allocate | Op::Release = op {
@@ -805,7 +800,6 @@ fn page_read(key: crc::PageKey) -> DiskRead {
 pub struct Recovered {
     /// The store, ready for use.
     pub store: Store,
-    /// The chunks.
     pub chunks: BTreeMap<ChunkHandle, Arc<ChunkState>>,
     /// Tombstones: the lowest epoch in which this store accepts a chunk again.
     pub tombstones: BTreeMap<ChunkHandle, Epoch>,

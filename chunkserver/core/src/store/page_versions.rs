@@ -12,9 +12,9 @@ use crate::io::FileRef;
 use common::checksum::crc32c;
 use std::collections::{BTreeSet, VecDeque};
 
-/// Each page costs one read at the start of a store.
+/// Maximum number of pages in the list. Each costs one read when the store starts.
 const PAGES_MAX: usize = 64;
-/// The checksum and the length of the encoded list precede it.
+/// Bytes of the checksum and the length that precede the encoded list.
 const LIST_HEAD_BYTES: usize = 8;
 
 /// The checksum pages that were written last, oldest first, with their versions.
@@ -36,7 +36,7 @@ impl PageVersions {
         self.0.retain(|((of, _), _)| *of != segment);
     }
 
-    /// Adds the list to a block of a checkpoint whose entries have this length, if there is room. The pages must be durable.
+    /// Adds the list to a block of a checkpoint whose entries have this length, if it fits. The pages must be durable.
     pub(crate) fn add_to(&self, block: &mut [u8], entries_len: usize) {
         let list = common::wire::to_vec(&self.0);
         let crc = checksum(block, &list);
@@ -55,8 +55,8 @@ impl PageVersions {
         common::wire::from_slice(list).ok().map(PageVersions)
     }
 
-    /// Compares the pages with the disk, and gives `crcs`, which has the checksums from the log, those that still count.
-    /// `used` are the blocks of all chunks.
+    /// Fails if a page on disk is older than the listed version. Records the versions of the pages still in
+    /// use in `crcs`, which has the checksums from the log. `used` are the blocks of all chunks.
     pub(super) fn verify(
         self,
         reader: &mut Reader,
@@ -72,7 +72,7 @@ impl PageVersions {
         }
         for (key @ (segment, number), version) in self.0.into_iter().filter(|(key, _)| needed.contains(key)) {
             let offset = u64::from(number) * PAGE_PAIR_BYTES;
-            // Damage to a page concerns only its blocks, and reads find it.
+            // Ignore a damaged page here: it affects only its own blocks, and reads will detect it.
             let pair = reader.bytes(FileRef::Extents(segment), offset, PAGE_PAIR_BYTES as u32).ok();
             if pair
                 .and_then(|pair| Page::version_of_intact(&pair, number))
@@ -86,7 +86,7 @@ impl PageVersions {
     }
 }
 
-/// It covers the head of the block, too: a torn write can leave the list of an earlier checkpoint.
+/// The checksum covers the head of the block, too: a torn write can leave the list of an earlier checkpoint.
 fn checksum(block: &[u8], list: &[u8]) -> u32 {
     crc32c(&[&block[..CHECKPOINT_HEAD_BYTES], list].concat())
 }

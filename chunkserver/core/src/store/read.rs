@@ -169,7 +169,7 @@ fn cut(extent: &Extent, run: Bytes, crcs: &[u32]) -> Result<(Piece, Bytes), Code
     let bytes = run.slice(from..to);
     let aligned = from.is_multiple_of(BLOCK_BYTES) && (to.is_multiple_of(BLOCK_BYTES) || to == run.len());
     let piece = match aligned {
-        // Keep the stored checksums, so that the data stays protected on its whole way.
+        // Keep the stored checksums, so that the data stays protected end to end.
         true => Piece { len: extent.len, crcs: crcs[first..last].to_vec() },
         false => Piece::of(&bytes),
     };

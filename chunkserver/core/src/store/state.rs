@@ -18,9 +18,8 @@ const DUMP_BYTES: usize = 256 * 1024;
 /// A write that is in the log, but not known to be committed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TailRecord {
-    /// The write.
     pub op: WriteOp,
-    /// Where its data is.
+    /// Where the write's data is.
     pub place: RecordPlace,
 }
 
@@ -37,7 +36,7 @@ pub struct ChunkState {
     pub last: LogPoint,
     /// Where the committed data is.
     pub extents: Extents,
-    /// Remembered answers to committed writes, by client (`answers.rs`).
+    /// Cached replies to committed writes, by client (`answers.rs`).
     pub answers: Vec<Answers>,
     /// The uncommitted records: all after `last`, by sequence number, without a gap.
     pub tail: VecDeque<TailRecord>,
@@ -86,8 +85,7 @@ impl ChunkState {
         self.tail.iter().map(end).fold(self.length as u64, u64::max)
     }
 
-    /// The length of the committed data that this store still has. Writes are never empty, so data ends a chunk unless it
-    /// is trimmed (`upkeep/trim.rs`).
+    /// The length of the committed data that this store still has. Writes are never empty, so this equals `length` unless the chunk was trimmed (`upkeep/trim.rs`).
     pub fn kept_length(&self) -> u32 {
         self.length.min(self.extents.end())
     }
@@ -106,7 +104,7 @@ impl ChunkState {
         ReportedChunk { config: ChunkConfig { sealed, ..self.config.clone() }, removed: self.removed, length }
     }
 
-    /// The same for a strip.
+    /// Like `reported`, for a strip. `None` for a replica.
     pub fn reported_strip(&self) -> Option<ReportedStrip> {
         let (Label { code, length, epoch: label, .. }, config) = (self.label.as_deref()?, &self.config);
         let (strip, built) = (config.handle, config.epoch);

@@ -1,4 +1,4 @@
-//! Builds a strip, or a replica from the data strips. The store gets the label and the remembered answers, writes the data
+//! Builds a strip, or a replica from the data strips. The store gets the label and the cached replies, writes the data
 //! into free blocks, and reads it back. Only if each strip matches its checksum in the label, one log record makes the
 //! whole durable. Before that record nothing refers to the blocks, so a crash only frees them.
 //!
@@ -24,7 +24,7 @@ use common::wire::strips::{BuildSource, JobFailure, JobReport, Label, StripMessa
 use common::wire::{ChunkConfig, Piece};
 use common::{ChunkHandle, Code, Epoch, Mutant, Span, StoreId, Time};
 
-/// Maximum number of lost blocks in a replica. More point to a disk or cable that fails as a whole and may work again, so the
+/// Maximum number of lost blocks in a replica. More suggest a disk or cable that fails as a whole and may work again, so the
 /// strips are kept.
 const LOST_BLOCKS_MAX: usize = 64;
 
@@ -37,13 +37,13 @@ enum Step {
     },
     /// The next fragment is requested at this time.
     Fetch(Time),
-    /// It was requested under this number.
+    /// The fragment is being fetched by the gather with this number.
     Fetching(u64),
-    /// It is being written to these blocks.
+    /// The fragment is being written to these blocks.
     Writing(Blocks),
-    /// It is being read back under this number.
+    /// The fragment is being read back for verification, by the read with this number.
     ReadingBack(u64),
-    /// The record is in the log.
+    /// The `Install` record is queued in the log, but not durable yet.
     Installing,
     Ended(JobReport),
 }
@@ -64,7 +64,8 @@ pub(super) struct Build {
     crc: Crc64,
     /// The position of the strip that is built again on its own store, because it is damaged.
     replaced: Option<usize>,
-    /// A strip whose blocks match their checksums can still be wrong. After each mismatch another one is left out.
+    /// The source strip to avoid. A strip can be wrong although its block checksums match, so each mismatch
+    /// with the label makes the build avoid another one.
     doubted: Option<usize>,
     mismatches: usize,
     /// The offsets of the lost blocks so far.
@@ -72,7 +73,7 @@ pub(super) struct Build {
 }
 
 impl Build {
-    /// `config` has the handle of what is built.
+    /// `config.handle` names the strip or chunk to build.
     pub fn new(config: ChunkConfig, source: BuildSource, is_urgent: bool, cx: &Context) -> Build {
         // A store builds its own strip again if that is damaged.
         let replaced = config.handle.position().filter(|position| match &source {
@@ -119,7 +120,7 @@ impl Build {
         (range, len.min(self.state.length - self.verified))
     }
 
-    /// Does what is due.
+    /// Sends the request or report of the current step, or sets a timer for it.
     pub fn advance(&mut self, env: &mut Env) {
         let (handle, epoch) = self.id();
         match self.step {
@@ -169,7 +170,7 @@ impl Build {
     pub fn on_label(&mut self, from: StoreId, label: &Label, answers: &[Answers], env: &mut Env) {
         let position = self.id().0.position();
         let fits = match &self.source {
-            // The primary also gets the label of its witness, which may differ.
+            // On the primary, ignore the label that the witness sends, which may differ.
             BuildSource::Primary(primary) => from == *primary,
             BuildSource::Strips(coded) => (coded.code, coded.coded_length) == (label.code, label.length),
         };
@@ -200,11 +201,11 @@ impl Build {
         let fetched = read.and_then(|read| Ok((read, self.reservation.take(len, left, &mut env.cx.store)?)));
         let ((mut piece, mut data), blocks) = match (fetched, &self.source) {
             (Ok(fetched), _) => fetched,
-            // These last, and other jobs would wait for this one.
+            // Give up on persistent errors, since retries would block other jobs.
             (Err(Code::Corrupt), BuildSource::Strips(_)) => return self.give_up(JobFailure::Damaged, env),
             (Err(Code::DiskFull), _) => return self.give_up(JobFailure::NoSpace, env),
             (Err(_), _) => {
-                // If a store stays away, the masters end the job.
+                // Retry. If a source store stays unreachable, the masters abort the job.
                 self.step = Step::Fetch(env.cx.now + Span::from_ms(POLL_MS));
                 return self.advance(env);
             }
@@ -242,7 +243,8 @@ impl Build {
     fn read_back(&mut self, from: u32, to: u32, cx: &mut Context) {
         let (handle, number) = (self.id().0.chunk(), cx.store.next_nonce());
         self.step = Step::ReadingBack(number);
-        // A mismatch says nothing about the strip or replica that this one will replace.
+        // Read under no chunk's handle, so that a mismatch does not mark the strip or replica being replaced
+        // as corrupt.
         let parts = parts_of(self.state.extents.range(from, to), from, to);
         cx.read(ChunkHandle::HOLE, parts, ReadFor::Built { handle, number });
     }
@@ -273,7 +275,8 @@ impl Build {
         if is_all { self.install(env) } else { self.fetch(len, env) }
     }
 
-    /// The strip at this position is not what the label says.
+    /// Restarts the build, or gives up, because the strip at this position does not match the label's
+    /// checksum.
     fn begin_again(&mut self, position: usize, env: &mut Env) {
         let strips = self.label.as_ref().expect("the label comes first").code.strips();
         self.free_blocks(env.cx);
@@ -292,7 +295,7 @@ impl Build {
         self.advance(env);
     }
 
-    /// One log record replaces what the store has under this handle.
+    /// Logs the record that atomically replaces the local strip or replica with the new one.
     fn install(&mut self, Env { chunks, cx, .. }: &mut Env) {
         let (handle, epoch) = self.id();
         let old = chunks.get(handle).filter(|old| !old.is_placeholder());
@@ -300,13 +303,13 @@ impl Build {
         if cx.tombstones.of(handle) > epoch
             || old.is_some_and(|old| old.epoch() > epoch || old.epoch() == epoch && is_replica(old))
         {
-            // The job has ended.
+            // The job is obsolete: the chunk has moved on to a newer configuration.
             self.free_blocks(cx);
             self.step = Step::Ended(JobReport::GaveUp(JobFailure::Late));
             return;
         }
         if old.is_some_and(|old| is_replica(old)) {
-            // This store has not heard yet that the chunk was coded.
+            // Remove the replica that is left from before the chunk was coded.
             chunks.remove_replica(ReplicaRemoval { handle, epoch, discard: false }, OnDurable::None, cx);
         }
         self.reservation.release(&mut cx.store);
@@ -319,7 +322,8 @@ impl Build {
         cx.lists.corrupt_before.remove(&handle);
         chunks.replace(Chunk::new(self.state.clone()), cx).chunk.watch_many_clients(cx);
         if !self.lost_blocks.is_empty() {
-            // All replicas report this from the start. The masters would remove one that seems to be the only corrupt one.
+            // Report the lost blocks at once, as all new replicas do. The masters would remove a replica that
+            // seems to be the only corrupt one.
             cx.defer(Task::Corrupt(handle));
         }
         self.step = Step::Installing;
@@ -343,7 +347,8 @@ impl Build {
     }
 }
 
-/// The message with a label and the remembered answers of its chunk, and its payload. `None` if they are too many.
+/// Builds the message with a label, whose payload is the chunk's reply cache. `None` if the cache is too
+/// large.
 pub(super) fn label_message(
     handle: ChunkHandle,
     label: &Label,

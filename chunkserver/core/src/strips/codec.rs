@@ -6,7 +6,7 @@ use common::ErasureCode;
 use common::limits::BLOCK_BYTES;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The parts of a row that are at hand, by the position of their strips. All have the same length.
+/// The parts of a row that are available, by the position of their strips. All have the same length.
 pub(super) type Row = BTreeMap<usize, Bytes>;
 
 /// The parity for all data of a row.
@@ -15,7 +15,7 @@ pub(super) fn encode(code: ErasureCode, data: &[Bytes]) -> Vec<Bytes> {
     parity.expect("the row has all data, in whole blocks").into_iter().map(Bytes::from).collect()
 }
 
-/// All data of a row, of which as many parts are at hand as it has data.
+/// Recovers all data parts of a row from at least `code.data()` available parts.
 pub(super) fn decode(code: ErasureCode, row: &Row) -> Vec<Bytes> {
     let k = code.data();
     let mut data: Row = row.range(..k).map(|(position, part)| (*position, part.clone())).collect();
@@ -28,7 +28,7 @@ pub(super) fn decode(code: ErasureCode, row: &Row) -> Vec<Bytes> {
     data.into_values().collect()
 }
 
-/// The part of a row at any position.
+/// Reconstructs the data or parity part at this position of a row.
 pub(super) fn part(code: ErasureCode, row: &Row, position: usize) -> Bytes {
     let mut data = decode(code, row);
     match position.checked_sub(code.data()) {
@@ -37,7 +37,8 @@ pub(super) fn part(code: ErasureCode, row: &Row, position: usize) -> Bytes {
     }
 }
 
-/// Whether the data comes back after the loss of as many parts as there is parity, from the position `first` on.
+/// Self-check: erases `code.parity()` data parts from position `first` on, and returns whether decoding
+/// restores them.
 pub(super) fn survives_loss(code: ErasureCode, all: &[Bytes], first: usize) -> bool {
     let is_kept =
         |position: usize| (position + code.data() - first % code.data()) % code.data() >= code.parity();
@@ -99,7 +100,7 @@ mod tests {
         crc.value()
     }
 
-    /// Strips outlive builds. If this fails after an update of the library, stored parity would decode to wrong data.
+    /// Stored strips outlive software versions. If this fails after an update of the library, stored parity would decode to wrong data.
     #[test]
     fn each_code_has_fixed_parity() {
         let parity = |code: ErasureCode| {

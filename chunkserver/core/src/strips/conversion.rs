@@ -1,7 +1,6 @@
 //! The part of a chunk's replicas in its conversion to strips.
 //!
-//! 1. The primary and a secondary, the *witness*, each compute the label from their own replica. In each row they decode a
-//!    trial loss.
+//! 1. The primary and a secondary, the *witness*, each compute the label from their own replica. They check each row by erasing and decoding some parts.
 //! 2. If the labels are equal, the primary computes the strips again for the stores that request them. These compare them
 //!    with the label.
 //! 3. When all have reported to the masters, the primary asks for the switch (`replica/primary/switch.rs`).
@@ -22,11 +21,11 @@ use common::wire::encoded_len;
 use common::wire::strips::{JobFailure, JobReport, Label, StripMessage};
 use common::{ChunkHandle, Epoch, ErasureCode, Mutant, Span, StoreId, Time};
 
-/// What only the primary knows.
+/// The fields of a conversion job that only the primary gets.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Lead {
     pub witness: StoreId,
-    /// Whether the masters have heard of all strips.
+    /// Whether all strips have been reported to the masters as built.
     pub are_built: bool,
 }
 
@@ -34,7 +33,7 @@ pub(super) struct Lead {
 enum Phase {
     /// The replica has not recorded the epoch, or has records that may not be committed.
     Waiting,
-    /// The label has no checksums yet. The rows before `offset` are in `crcs`.
+    /// The label's checksums are being computed. `crcs` covers the rows before `offset`.
     Computing {
         label: Label,
         crcs: Vec<Crc64>,
@@ -43,17 +42,17 @@ enum Phase {
     },
     /// The primary waits for the label of the witness.
     Comparing(Label),
-    /// Other stores get the label.
+    /// The label is final, and is served to other stores.
     Ready(Label),
     Failed(JobFailure),
 }
 
-/// The next row of a label.
+/// State of the read of the next row while a label is computed.
 #[derive(Clone, Copy, Debug)]
 enum Next {
-    /// The copy rate allows it at this time.
+    /// The copy throttle allows the read at this time.
     At(Time),
-    /// It is being read under this number.
+    /// The gather with this number is reading the row.
     Reading(u64),
 }
 
@@ -63,7 +62,6 @@ pub(super) struct Conversion {
     handle: ChunkHandle,
     epoch: Epoch,
     code: ErasureCode,
-    /// `None` on the witness.
     lead: Option<Lead>,
     phase: Phase,
 }
@@ -81,12 +79,12 @@ impl Conversion {
         self.lead = lead;
     }
 
-    /// The label that other stores may have.
+    /// The label, once it is ready to be served to other stores.
     pub fn label(&self) -> Option<&Label> {
         if let Phase::Ready(label) = &self.phase { Some(label) } else { None }
     }
 
-    /// Does what is due.
+    /// Takes the next step of the current phase, or sets a timer for it.
     pub fn advance(&mut self, env: &mut Env) {
         let Some(mut replica) =
             env.chunks.open(self.handle).filter(|replica| replica.chunk.epoch() == self.epoch)
@@ -98,7 +96,8 @@ impl Conversion {
             && (state.last_point(), state.used_length()) != (label.last, label.length)
             && !Mutant::RecodedWithWrite.on()
         {
-            // Only the primary can tell a write from the end of its takeover.
+            // The chunk has changed. The primary gives up. The witness starts over, since it cannot
+            // distinguish a new write from records sent at the end of a takeover.
             self.phase =
                 if self.lead.is_some() { Phase::Failed(JobFailure::Written) } else { Phase::Waiting };
         }
@@ -116,7 +115,7 @@ impl Conversion {
                 Next::At(_) => {
                     let (code, strip_bytes, offset) = (self.code, label.strip_bytes(), *offset);
                     let len = (strip_bytes - offset).min(PIECE_BYTES_MAX as u32);
-                    // For parity, all data of the row is read.
+                    // Request a parity strip, which makes the gather read all data of the row.
                     let strip = self.handle.strip(code.data());
                     let range = StripRange { code, strip, label: self.epoch, offset, len };
                     let sources = Sources::own_replica(label);
@@ -148,7 +147,7 @@ impl Conversion {
         }
     }
 
-    /// Looks again after a while. A primary that has not taken over begins with that.
+    /// Polls again after `POLL_MS`. A primary first starts its takeover, if needed.
     fn wait(&self, env: &mut Env) {
         if self.lead.is_some() {
             super::take_over(self.handle, self.epoch, env);
@@ -187,7 +186,7 @@ impl Conversion {
         let Ok(parts) = result else {
             match env.cx.lists.corrupt.contains(&self.handle) {
                 true => self.phase = Phase::Failed(JobFailure::Damaged),
-                // The disk may be slow.
+                // Retry, since the disk may only be slow.
                 false => *row = Next::At(env.cx.now + Span::from_ms(POLL_MS)),
             }
             return self.advance(env);
@@ -208,7 +207,7 @@ impl Conversion {
         self.advance(env);
     }
 
-    /// A store has sent its label.
+    /// Compares the witness's label with the primary's own.
     pub fn on_label(&mut self, from: StoreId, theirs: &Label, env: &mut Env) {
         // A witness with another last record has not caught up yet, and computes its label again.
         if let Phase::Comparing(own) = &self.phase
@@ -217,7 +216,7 @@ impl Conversion {
         {
             self.phase = match own == theirs {
                 true => Phase::Ready(own.clone()),
-                // Only one of the two has heard of a truncation.
+                // Only one of the two replicas knows of a truncation.
                 false if own.length != theirs.length => Phase::Failed(JobFailure::Written),
                 false => Phase::Failed(JobFailure::ReplicasDiffer),
             };

@@ -1,4 +1,4 @@
-//! Gets a range of one strip. It is read from the strip itself if that is possible, and otherwise decoded from the same
+//! A *gather* fetches a range of one strip. It is read from the strip itself if that is possible, and otherwise decoded from the same
 //! range of others. All data of coded chunks goes this way: to clients, into new strips, and into new replicas.
 //!
 //! A store refuses a whole range if one of its blocks is damaged. If too few strips are left for that reason, the request
@@ -17,7 +17,7 @@ use common::wire::strips::{Label, StripMessage};
 use common::{ChunkHandle, Code, Epoch, ErasureCode, Mutant, Span, StoreId, Time};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// A range that is not there after this time has failed.
+/// Timeout of one attempt to gather a range.
 const LIMIT: Span = Span::from_ms(1500);
 
 /// Whole blocks of a strip.
@@ -35,10 +35,9 @@ pub(super) struct StripRange {
 pub(super) enum Sources {
     /// On these stores. The positions in `doubted` are read only if the others do not suffice.
     Stores { stores: Vec<StoreId>, doubted: Vec<usize> },
-    /// This store has the strip, or computes it. Nothing is decoded.
+    /// Only from the given store, which has or computes the strip. Nothing is decoded.
     Only(StoreId),
-    /// The data strips are parts of the first `length` bytes of this store's replica. That ends with the next write or
-    /// truncation.
+    /// The data strips are parts of the first `length` bytes of this store's replica. A write or truncation invalidates this source.
     OwnReplica { strip_bytes: u32, length: u32, last: LogPoint },
 }
 
@@ -49,26 +48,26 @@ impl Sources {
     }
 }
 
-/// Who needs the data.
+/// The consumer of a gather's result.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum GatherFor {
     /// The read of a client with this number.
     Client(u64),
     /// Another store, and the number of its request.
     Peer(StoreId, u64),
-    /// The label of a conversion, or a new strip or replica. They know their request by its number.
+    /// A conversion that computes a label. Like a build, it matches the result by the gather's number.
     Label,
     Build,
 }
 
 impl GatherFor {
-    /// How long an answer may take before other strips are asked, too. That costs several reads.
+    /// How long to wait for a reply before hedging with reads of other strips, which costs several reads.
     fn patience(self) -> Span {
         Span::from_ms(if matches!(self, GatherFor::Client(_)) { 20 } else { 250 })
     }
 }
 
-/// A request that has ended.
+/// The result of a completed gather.
 #[derive(Clone, Debug)]
 pub(super) struct Gathered {
     pub number: u64,
@@ -81,7 +80,7 @@ pub(super) struct Gathered {
     pub is_lost: bool,
 }
 
-/// The wanted range, or enough others to decode it.
+/// The data of the requested strip, or of enough other strips to decode it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Parts {
     pub row: Row,
@@ -109,14 +108,15 @@ fn position_of(strip: ChunkHandle) -> usize {
 
 #[derive(Clone, Debug)]
 struct Gather {
-    /// The number that `begin` has returned. Messages carry another one for each length, so that no late answer counts.
+    /// The number that `begin` returned. Each retry with a shorter range sends a new number, so that late
+    /// replies are ignored.
     first: u64,
     range: StripRange,
     sources: Sources,
     purpose: GatherFor,
-    /// The positions that were not asked yet, in the order in which they will be.
+    /// The strip positions not requested yet, in order of preference.
     unasked: VecDeque<usize>,
-    /// The positions that were asked, and until when their answer is expected.
+    /// The strip positions with a request in flight, and the deadline for each reply.
     asked: BTreeMap<usize, Time>,
     parts: Parts,
     /// The number of strips that are damaged in this range.
@@ -168,12 +168,12 @@ impl Gather {
     }
 }
 
-/// All requests of a store.
+/// The gathers of a store: in progress, and completed but not yet delivered.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Gathers {
     open: BTreeMap<u64, Gather>,
     ended: VecDeque<Gathered>,
-    /// Stores that have let an answer become late, and have sent none since. Nobody waits for them.
+    /// Stores that missed a deadline and have not replied since. Requests to them are hedged at once.
     silent: BTreeSet<StoreId>,
 }
 
@@ -228,7 +228,7 @@ impl Gathers {
         self.silent.contains(&store) || cx.peers.unreachable.contains(&store)
     }
 
-    /// Asks as many more strips as are needed now, or ends the request.
+    /// Requests as many more strips as are needed now, or completes the gather.
     fn advance(&mut self, number: u64, chunks: &Chunks, cx: &mut Context) {
         let Some(mut gather) = self.open.remove(&number) else { return };
         while !gather.is_complete()
@@ -238,7 +238,7 @@ impl Gathers {
             let store = gather.store_of(position, cx.id);
             let expected = match store == cx.id {
                 true if !read_own(number, position, &gather, chunks, cx) => continue,
-                // If this store's disk is slow, clients ask another store.
+                // Do not hedge a local read: if this disk is slow, clients try another store.
                 true => gather.until,
                 false => {
                     let StripRange { strip, label, offset, len, .. } = gather.range;
@@ -298,7 +298,7 @@ impl Gathers {
         self.on_data((cx.id, number, position), read.map(one_piece), chunks, cx);
     }
 
-    /// A store has answered.
+    /// Handles a store's reply with the range of one strip.
     pub fn on_data(
         &mut self,
         (from, number, position): (StoreId, u64, usize),

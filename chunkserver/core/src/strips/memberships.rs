@@ -17,19 +17,20 @@ use common::{ChunkHandle, Code, Epoch, Refusal, SessionId};
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
-/// Requests of clients that need an answer of the masters to a question that is sent after they have arrived.
+/// A pending query to the masters, and the client requests that arrived before it was sent and wait for its
+/// response.
 #[derive(Clone, Debug)]
 struct Question {
     number: NonZeroU32,
     asked_for: Vec<ClientRequest>,
-    /// These have arrived since, and need another question.
+    /// Requests that arrived after the query was sent, and need a new query.
     postponed: Vec<ClientRequest>,
 }
 
 /// The coded chunks that the masters have confirmed.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Memberships {
-    /// The lease in which they have done that.
+    /// The lease under which the masters confirmed `configs`.
     session: SessionId,
     configs: BTreeMap<ChunkHandle, CodedConfig>,
     questions: BTreeMap<ChunkHandle, Question>,
@@ -64,7 +65,7 @@ impl Memberships {
         is_member
     }
 
-    /// From this epoch on, the store has no strip of the chunk, or must ask the masters whether it has.
+    /// Invalidates the chunk's cached configuration if it is older than `epoch`.
     pub fn end_before(&mut self, handle: ChunkHandle, epoch: Epoch) {
         if self.configs.get(&handle).is_some_and(|config| config.epoch < epoch) {
             self.configs.remove(&handle);
@@ -86,7 +87,7 @@ impl Memberships {
             }
             // Clients on this host read over the network instead.
             (ClientChunk::Locate { .. }, _) => Err(Code::Busy),
-            // Without its strip, the store knows neither the last record nor the remembered answers.
+            // Without its strip, the store knows neither the last record nor the cached replies.
             (ClientChunk::Stat { .. } | ClientChunk::Write { .. }, None) => Err(Code::Reconfiguring),
             (ClientChunk::Stat { .. }, Some(strip)) => Ok(ClientChunkReply::Stat {
                 length: config.coded_length.into(),
@@ -98,7 +99,8 @@ impl Memberships {
             _ if !is_primary => Err(Code::NotPrimary),
             (ClientChunk::Seal { .. }, _) => Ok(ClientChunkReply::Sealed { length }),
             (ClientChunk::Fork { .. }, _) => Err(Code::BadArgument),
-            // Replicas may have taken over, whose primary does not know of the truncation.
+            // Check with the masters: the chunk may be replicated again, with a primary that does not know of
+            // the truncation.
             (ClientChunk::Truncated { .. }, _) => return self.ask_for(request, cx),
             (ClientChunk::Write { request: id, offset, len, create, .. }, Some(strip)) => {
                 match (remembered_answer(strip, *id, config.code.parity() + 1), offset) {
@@ -139,7 +141,7 @@ impl Memberships {
         self.questions.insert(handle, Question { number, asked_for, postponed: vec![] });
     }
 
-    /// The masters have answered a question. `StaleEpoch` means that the chunk has replicas again.
+    /// The masters have answered a query. `StaleEpoch` means that the chunk has replicas again.
     pub fn on_answer(
         &mut self,
         (handle, number): (ChunkHandle, NonZeroU32),

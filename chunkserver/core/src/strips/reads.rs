@@ -16,11 +16,11 @@ use common::{Code, Mutant, Refusal};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// Maximum number of reads in progress. One that decodes holds a fragment of each data strip.
+/// Maximum number of reads in progress. A read that decodes buffers a fragment of each data strip.
 const READS_MAX: usize = 256;
 const BLOCK: u32 = BLOCK_BYTES as u32;
 
-/// A read that waits for a range of a strip. One that touches several strips gets them in turn.
+/// A read that waits for a range of a strip. A read that spans several strips gets them in turn.
 #[derive(Clone, Debug)]
 struct Read {
     reply_to: ReplyTo,
@@ -42,7 +42,7 @@ impl OwnRead {
         let (piece, data) = match result {
             Ok(parts) => parts.wanted(range),
             Err(code) => {
-                // A slow disk is not taken for a damaged strip.
+                // Report a timeout as `Busy`, so that a slow disk is not mistaken for a damaged strip.
                 let code = if code == Code::Corrupt { code } else { Code::Busy };
                 return cx.reply(self.reply_to, refused(code, range.strip.chunk()));
             }
@@ -58,7 +58,6 @@ enum Waiting {
     OwnStrip(OwnRead),
 }
 
-/// The reads in progress.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ClientReads(BTreeMap<u64, Waiting>);
 
@@ -157,7 +156,7 @@ impl ClientReads {
         let skip = (read.left.start % BLOCK) as usize;
         let wanted = data.slice(skip..data.len().min(skip + read.left.len()));
         read.left.start += wanted.len() as u32;
-        // Whole blocks keep their stored checksums, so that they stay protected on their whole way.
+        // Whole blocks keep their stored checksums, so that they stay protected end to end.
         read.pieces.push(if wanted.len() == data.len() { piece } else { Piece::of(&wanted) });
         read.data.push(wanted);
         self.advance(number, read, gathers, chunks, cx);

@@ -14,12 +14,12 @@ const AGAIN: Span = Span::from_ms(500);
 pub(super) struct Reports(BTreeMap<(ChunkHandle, Option<(Epoch, JobReport)>), Time>);
 
 impl Reports {
-    /// This store's part in the job of this epoch has ended.
+    /// Reports the result of this store's part in the job of this epoch.
     pub fn job(&mut self, (handle, epoch): (ChunkHandle, Epoch), report: JobReport, cx: &mut Context) {
         self.send(handle, Some((epoch, report)), cx);
     }
 
-    /// This store lacks a strip that it should have. The masters have it built like one that is corrupt.
+    /// Reports a missing strip. The masters rebuild it like a corrupt one.
     pub fn missing(&mut self, strip: ChunkHandle, cx: &mut Context) {
         self.send(strip, None, cx);
     }

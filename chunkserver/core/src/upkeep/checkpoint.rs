@@ -37,7 +37,7 @@ const DUE_EIGHTHS: u64 = 2;
 /// read the store's files directly while data is in the log. Do not start sooner, since until then new small
 /// files are read from memory.
 const QUIET_MS: u64 = 5000;
-/// Minimum number of bytes in the log for that.
+/// Minimum number of bytes in the log for a checkpoint after a quiet period.
 const QUIET_BYTES: u64 = 1024 * 1024;
 /// A checkpoint that frees space writes back at full speed if less than this part of the ring is in use. Otherwise
 /// clients come first, which can take seconds.
@@ -74,7 +74,7 @@ pub(crate) struct Checkpoint {
     phase: CheckpointPhase,
     /// A checkpoint was requested. The value says whether it defragments.
     wanted: Option<bool>,
-    /// The log's head, and since when it has been there.
+    /// The log's head, and when it last moved.
     quiet: (u64, Time),
     /// The log's head when the last checkpoint after a quiet time began.
     quieted: u64,
@@ -138,7 +138,7 @@ impl Checkpoint {
         matches!(self.phase, CheckpointPhase::Idle) && self.wanted.is_none()
     }
 
-    /// Requests a checkpoint, which `defragments` or not.
+    /// Requests a checkpoint, with or without defragmentation.
     pub(super) fn request(&mut self, defragments: bool) {
         self.wanted = Some(defragments);
     }
@@ -206,7 +206,7 @@ impl Checkpoint {
                     if !mover.drive(chunks, cx) {
                         return;
                     }
-                    // Clients may have written in the meantime.
+                    // Write back the small writes that arrived during the moves.
                     let inline = chunks_to_write_back(&mut mover.defrag, chunks);
                     let paced = mover.compaction.is_at_work() && is_much(&inline, cx);
                     if paced {
@@ -341,7 +341,7 @@ impl Checkpoint {
                 }
             }
             (CheckpointDone::Synced, CheckpointPhase::IndexSync) => {
-                // Step 6: this checkpoint counts.
+                // Step 6: the checkpoint is durable, and recovery would use it.
                 self.pending = 0;
                 let (file, sequence) = (self.file(), self.sequence + 1);
                 let Checkpoint { after, next_block, .. } = *self;

@@ -32,11 +32,11 @@ const STRANDED_PARTS: u64 = 16;
 const STRANDED_PARTS_BUSY: u64 = 4;
 /// Clients that write more than this many bytes per second keep the store busy.
 const BUSY_BYTES_PER_S: u64 = 1 << 20;
-/// While there is something to gain, the store looks this often at what clients do. It also waits so long after a
-/// checkpoint that had to end soon, since a copy or the end of the process waits for a time without one.
+/// Interval between samples of the clients' activity while compaction has something to gain. Also the pause
+/// after an interrupted checkpoint, so that a copy or a shutdown finds a moment without one.
 const LOOK_EVERY: Span = Span::from_ms(1000);
-/// A round waits while the use falls by more than this part of the stranded bytes between two looks, since it would move
-/// data that is about to be deleted. It waits at most `DELETIONS_AWAITED`.
+/// A round is postponed while used space shrinks by more than 1/32 of the stranded bytes between two samples,
+/// since it would move data that is about to be deleted. It waits at most `DELETIONS_AWAITED`.
 const DELETED_PARTS: u64 = 32;
 const DELETIONS_AWAITED: Span = Span::from_ms(20_000);
 /// Pause between two steps of a survey or scan.
@@ -46,11 +46,11 @@ const ROUND_PAUSE: Span = Span::from_ms(100);
 /// Maximum number of blocks that one disk operation writes.
 const BATCH_BLOCKS_MAX: u32 = (PIECE_BYTES_MAX / BLOCK_BYTES) as u32;
 
-/// The store at a time when it had something to gain.
+/// A sample of the store's usage, taken while compaction has something to gain.
 #[derive(Clone, Copy, Debug)]
 struct Look {
     at: Time,
-    /// Since when it has had that.
+    /// Since when compaction has had something to gain.
     since: Time,
     used_bytes: u64,
     written_bytes: u64,
@@ -64,7 +64,7 @@ struct Setback {
 }
 
 impl Setback {
-    /// Whether a round for this goal would only repeat it: little time has passed, and little has changed.
+    /// Whether a round for this goal would only fail again: little time has passed, and little has changed.
     fn discourages(&self, goal: Goal, now: Time) -> bool {
         let is_same = match (self.goal, goal) {
             (Goal::JoinHoles { stranded: before, .. }, Goal::JoinHoles { stranded, .. }) => {
@@ -80,7 +80,7 @@ impl Setback {
 #[derive(Clone, Debug)]
 struct Round {
     goal: Goal,
-    /// Where the data goes, in this order. Others may have taken some of these blocks since the survey.
+    /// Where the data goes, in this order. Other writes may have allocated some of these blocks since the survey.
     destinations: VecDeque<Blocks>,
     holders: Holders,
     /// Blocks that were in use in the victims, and blocks that were moved.
@@ -99,10 +99,11 @@ impl Round {
         }
     }
 
-    /// The next data to move, and the blocks that were allocated for it. `None` if data or space is at its end.
+    /// The next data to move, and the blocks that were allocated for it. `None` if data or space has run out.
     fn next_runs(&mut self, chunks: &Chunks, cx: &mut Context) -> Option<(Vec<LiveRun>, Blocks)> {
         let free = self.next_room(cx)?;
-        // The log would bring the old places of these chunks back: it has, or will get, a record with all their extents.
+        // Do not move these chunks: the log has, or will get, a record with all their extents, whose replay
+        // would restore the old locations.
         let pinned: BTreeSet<_> = cx.store.installing().chain(cx.lists.copy_bases.iter().copied()).collect();
         let (mut runs, mut count) = (vec![], 0);
         while count < free.count
@@ -126,20 +127,19 @@ enum Phase {
     Freeing,
 }
 
-/// The state of the compaction.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Compaction {
     phase: Phase,
-    /// Nothing happens before this time.
+    /// Earliest time of the next step.
     next: Time,
-    /// The last look, as long as there is something to gain.
+    /// The latest sample. `None` while there is nothing to gain.
     look: Option<Look>,
-    /// At most one for each kind of goal.
+    /// The last unsuccessful round for each kind of goal.
     setbacks: Vec<Setback>,
-    /// Bytes of the old blocks that the present checkpoint gives up, and of those that the last one gave up.
+    /// Bytes that the current checkpoint has vacated, and bytes that the previous checkpoint vacated.
     given_up_bytes: u64,
     of_older_bytes: u64,
-    /// Somebody waits for the end of the checkpoints.
+    /// Pause after the current checkpoint, because a copy or a shutdown waits for checkpoints to end.
     is_interrupted: bool,
 }
 
@@ -183,8 +183,8 @@ impl Compaction {
         matches!(self.phase, Phase::Moving(_))
     }
 
-    /// Does what is due between two checkpoints. Returns whether it needs another one. `holds_blocks` says whether old
-    /// blocks wait for that.
+    /// Takes the next step between two checkpoints, and returns whether another checkpoint is needed.
+    /// `holds_blocks` says whether vacated blocks still wait for one.
     pub(super) fn advance(&mut self, holds_blocks: bool, chunks: &Chunks, cx: &mut Context) -> bool {
         if cx.now >= self.next {
             self.phase = match std::mem::take(&mut self.phase) {
@@ -285,7 +285,7 @@ impl Compaction {
         runs
     }
 
-    /// The index refers to this many new blocks.
+    /// Accounts for blocks that were moved and that the index now refers to.
     pub(super) fn on_moved(&mut self, blocks: u32, cx: &mut Context) {
         let bytes = u64::from(blocks) * BLOCK_BYTES as u64;
         cx.counters.compacted_bytes += bytes;

@@ -45,7 +45,7 @@ impl Fragments {
         to - from
     }
 
-    /// The chunk, and what to read of it.
+    /// The chunk, and the parts to read for the move.
     pub fn parts(&self) -> (ChunkHandle, Vec<Part>) {
         let (from, to) = self.range();
         (self.handle, parts_of(self.old.clone(), from, to))
@@ -80,7 +80,7 @@ pub(crate) struct Defrag {
 }
 
 impl Defrag {
-    /// After the start of a store.
+    /// Finds the fragmented chunks after recovery.
     pub(super) fn recovered(chunks: &Chunks) -> Defrag {
         let fragmented = chunks.iter().filter(|c| is_fragmented(&c.state)).map(|c| c.handle()).collect();
         Defrag { fragmented, due: Some(Time(0)), ..Defrag::default() }
@@ -194,7 +194,7 @@ impl Defrag {
         !self.chunks.is_empty()
     }
 
-    /// This checkpoint defragments no more. From the time `due` on, the next pause in writes is used for another one.
+    /// Ends defragmentation for this checkpoint. It resumes in the first pause in writes after `due`.
     pub(super) fn end(&mut self, due: Option<Time>) {
         self.chunks.clear();
         self.due = due;

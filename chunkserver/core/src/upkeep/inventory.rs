@@ -9,7 +9,7 @@
 //!   takeover does.
 //!
 //! The masters replace what is missing like a corrupt copy. They need repeated reports with the present epoch for that, so
-//! each round requests the page anew, until nothing is left open or the rounds stop making progress.
+//! each round requests the page again, until nothing is left open or the rounds stop making progress.
 //!
 //! A page may be outdated when it arrives. A copy that was removed since has a later tombstone, and is left out.
 
@@ -29,12 +29,13 @@ const ROUND: Span = Span::from_ms(500);
 const PAGE_PAUSE: Span = Span::from_ms(100);
 /// After this many rounds without progress, a page is left to the next inventory.
 const IDLE_ROUNDS_MAX: u32 = 20;
-/// That inventory begins after this time at the latest, in seconds. Masters of an earlier build are asked again then, too.
+/// Maximum delay before an incomplete inventory is repeated, in seconds. Also the retry interval for masters
+/// too old to list replicas.
 const AGAIN_S: u64 = 60;
 /// Maximum number of missing strips that a round reports. The masters rebuild only a few on a store at a time.
 const STRIPS_REPORTED_MAX: usize = 16;
 
-/// Identifies the answer of another store.
+/// The sender, chunk and nonce that match another store's reply to its request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Answer {
     pub from: StoreId,
@@ -42,7 +43,7 @@ pub(crate) struct Answer {
     pub nonce: u64,
 }
 
-/// What a round has learned of a replica.
+/// The state of a replica's comparison in the current round.
 #[derive(Clone, Debug)]
 enum Finding {
     /// These replicas have not answered yet. None of the others is ahead.
@@ -59,7 +60,8 @@ struct Doubt {
 }
 
 impl Doubt {
-    /// Whether it needs another round. Each replica has all acknowledged writes, so one answer is enough if others are away.
+    /// Whether the replica needs another round. Each replica has all acknowledged writes, so one reply is
+    /// enough if the other stores are down.
     fn is_open(&self) -> bool {
         !matches!(&self.finding, Finding::Asked(silent) if silent.len() + 1 < self.config.members.len())
     }
@@ -88,19 +90,19 @@ enum Step {
 /// The page that is being checked.
 #[derive(Clone, Copy, Debug, Default)]
 struct Page {
-    /// It begins after this chunk.
+    /// The page begins after this chunk.
     after: ChunkHandle,
-    /// The fewest copies that a round has left open, and the number of rounds since that one.
+    /// The lowest number of unresolved replicas and strips after any round, and the rounds since without
+    /// progress.
     least_open: Option<usize>,
     idle_rounds: u32,
 }
 
-/// Progress of the inventory.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Inventory {
     step: Step,
     page: Page,
-    /// Whether an earlier page was left with open copies.
+    /// Whether an earlier page was left with unresolved replicas or strips.
     is_incomplete: bool,
 }
 
@@ -141,7 +143,7 @@ impl Inventory {
         }
     }
 
-    /// Chooses the page of the next round after one that has left this many copies open. Returns the pause before it.
+    /// Chooses the page of the next round after one that has left this many replicas and strips unresolved. Returns the pause before it.
     fn end_round(&mut self, open: usize, next_page: Option<ChunkHandle>, cx: &Context) -> Span {
         let page = &mut self.page;
         match page.least_open.is_none_or(|least| open < least) {
@@ -198,7 +200,7 @@ impl Inventory {
                 ListedCopy::Replica(_) => {}
             }
         }
-        // Strips that cannot be rebuilt must not keep the others from their turn.
+        // Rotate through the missing strips, so that those that cannot be rebuilt do not starve the rest.
         let skipped = self.page.idle_rounds as usize * STRIPS_REPORTED_MAX;
         for strip in missing.iter().cycle().skip(skipped).take(STRIPS_REPORTED_MAX.min(missing.len())) {
             query(*strip, QueryKind::StripMissing, cx);
@@ -207,8 +209,8 @@ impl Inventory {
         self.step = Step::Checking(Round { nonce, until, next_page, doubts, missing_strips });
     }
 
-    /// Applies an answer to the doubt that it is about, if the present round has asked for it. `resolve` returns whether
-    /// that ends the doubt.
+    /// Applies a reply of the current round to its unverified replica. `resolve` returns whether the replica
+    /// is now known to be complete.
     fn on_answer(
         &mut self,
         answer: Answer,
@@ -224,7 +226,7 @@ impl Inventory {
         }
     }
 
-    /// Another replica has told its last record.
+    /// Compares another replica's last record with the local one.
     pub fn on_last_record(
         &mut self,
         answer: Answer,
@@ -249,7 +251,8 @@ impl Inventory {
         });
     }
 
-    /// A primary has told its commit point. Every replica of its epoch had all records up to that.
+    /// Checks the local replica against the primary's commit point, which every replica of the epoch must
+    /// have reached.
     pub fn on_commit(&mut self, answer: Answer, committed: Serial, chunks: &Chunks, cx: &mut Context) {
         self.on_answer(answer, cx, |doubt, cx| {
             let is_complete = committed <= own_last_record(answer.handle, chunks).1;

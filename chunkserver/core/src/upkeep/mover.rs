@@ -49,7 +49,7 @@ enum Source {
 }
 
 impl Source {
-    /// What to read, and the chunk that is corrupt if that fails.
+    /// The chunk to mark as corrupt if the read fails, and the parts to read.
     fn parts(&self) -> (ChunkHandle, Vec<Part>) {
         match self {
             Source::Fragments(fragments) => fragments.parts(),
@@ -100,7 +100,7 @@ impl Batch {
     }
 }
 
-/// The moves in progress, and the blocks that earlier ones have left.
+/// The moves in progress, and the blocks that earlier moves have vacated.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Mover {
     pub defrag: Defrag,
@@ -116,7 +116,7 @@ pub(crate) struct Mover {
     left: u64,
     /// When the next data may be read.
     next: Time,
-    /// Blocks that this checkpoint gives up, blocks to which only the older checkpoint refers, and since when
+    /// Blocks that this checkpoint vacates, blocks to which only the older checkpoint refers, and since when
     /// there are any of the latter.
     given_up: Vec<Blocks>,
     of_older: Vec<Blocks>,
@@ -124,7 +124,7 @@ pub(crate) struct Mover {
 }
 
 impl Mover {
-    /// After the start of a store. Only its older checkpoint refers to the blocks `of_older`.
+    /// The state after recovery. Only the older checkpoint refers to the blocks `of_older`.
     pub fn recovered(of_older: Vec<Blocks>, chunks: &Chunks) -> Mover {
         let held_since = (!of_older.is_empty()).then_some(Time(0));
         let (defrag, trims) = (Defrag::recovered(chunks), Trims::recovered(chunks));
@@ -147,7 +147,7 @@ impl Mover {
         self.purpose.is_some()
     }
 
-    /// Whether this alone is a reason for a checkpoint.
+    /// Whether the mover needs a checkpoint even if nothing was logged.
     pub fn has_work(&self) -> bool {
         self.has_moves() || self.held_since.is_some() || self.trims.needs_checkpoint()
     }
@@ -158,7 +158,7 @@ impl Mover {
         self.held_since.is_some_and(|since| now.since(since) >= AGAIN)
     }
 
-    /// The checkpoint must end soon, and no other should follow at once.
+    /// Stops further moves, so that the checkpoint ends soon and no other follows at once.
     pub fn stop(&mut self) {
         self.left = 0;
         self.compaction.interrupt();
@@ -176,13 +176,13 @@ impl Mover {
         free
     }
 
-    /// The checkpoint that begins defragments.
+    /// Makes the checkpoint that is starting defragment chunks.
     pub fn begin_defragmentation(&mut self, chunks: &Chunks, cx: &Context) {
         self.purpose = self.defrag.begin(chunks).then_some(Purpose::Defragment);
         self.left = BYTES_MAX.min(cx.store.alloc.roomy_bytes() / ROOM_PARTS);
     }
 
-    /// The checkpoint that begins serves the compaction.
+    /// Makes the checkpoint that is starting move data for compaction.
     pub fn begin_compaction(&mut self) {
         self.purpose = self.compaction.has_moves().then_some(Purpose::Compact);
         self.left = BYTES_MAX;
@@ -208,7 +208,7 @@ impl Mover {
     }
 
     /// Begins to move the next fragments of a chunk, or finishes the chunk. The index is changed once for each chunk,
-    /// since each change makes clients that read it directly ask again where it is.
+    /// since each change invalidates the locations that direct readers have cached.
     fn defragment(&mut self, chunks: &mut Chunks, cx: &mut Context) {
         let mut due = None;
         if let Some(fragments) = self.defrag.next_fragments(chunks, &cx.store.alloc) {
@@ -222,12 +222,13 @@ impl Mover {
             return self.update_index(chunks, cx);
         }
         self.update_index(chunks, cx);
-        // The blocks that were given up become free only with one more checkpoint.
+        // The vacated blocks become free only after one more checkpoint.
         self.defrag.end(if self.given_up.is_empty() { due } else { Some(cx.now) });
         self.purpose = None;
     }
 
-    /// Begins to move the next data out of the victims. What this checkpoint has no time for is left to the next one.
+    /// Starts the next batch of moves out of the victim windows. If this checkpoint's budget is used up, the
+    /// next one continues.
     fn compact(&mut self, chunks: &Chunks, cx: &mut Context) {
         let has_time = self.left > 0 && log_is_within(COMPACTION_EIGHTHS, cx);
         match has_time.then(|| self.compaction.next_runs(chunks, cx)).flatten() {

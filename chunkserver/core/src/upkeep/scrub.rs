@@ -4,7 +4,7 @@
 //! A strip is also compared with its checksum in the label. That finds a write that was lost together with the checksum of
 //! its block.
 //!
-//! An old copy that is not known to be corrupt becomes the start of a new one without being verified before: a server that
+//! An old copy that is not known to be corrupt serves as the base of an incremental copy without being verified first: otherwise a server that
 //! returns would need hours until its chunks have all their replicas again. The scrub reads these chunks next.
 
 use crate::chunks::Chunks;
@@ -17,8 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Shortest and longest pause between two reads, in milliseconds.
 const PAUSE_MS: (u64, u64) = (2, 1000);
-/// The same while there are chunks to read before others. So it reads at most 12.5 MiB per second, which is
-/// less than copies may always use.
+/// Longest pause while there are urgent chunks. It amounts to 12.5 MiB per second, less than the minimum rate
+/// of copies.
 const PAUSE_URGENT_MS: u64 = 20;
 
 /// The checksum of the first bytes of a strip.
@@ -30,7 +30,6 @@ struct StripSum {
     crc: Crc64,
 }
 
-/// Progress of the scrub.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Scrub {
     /// The next byte to read.
@@ -52,7 +51,7 @@ pub(crate) struct Scrub {
 }
 
 impl Scrub {
-    /// After the start of a store that has noted these replicas as corrupt.
+    /// The state after recovery. The replicas that were marked as corrupt are read first.
     pub fn recovered(noted: &BTreeSet<ChunkHandle>) -> Scrub {
         let urgent = noted.iter().map(|handle| (*handle, 0)).collect();
         Scrub { urgent, ..Scrub::default() }
@@ -140,7 +139,7 @@ impl Scrub {
         Some((handle, if handle == at { from } else { 0 }))
     }
 
-    /// The fragment has been read.
+    /// Accounts for a completed read, and compares a fully read strip with the checksum in its label.
     pub fn on_read(&mut self, read: ReadResult, chunks: &Chunks, cx: &mut Context) {
         self.reading = false;
         self.bytes += u64::from(self.reading_bytes);

@@ -2,7 +2,7 @@
 //!
 //! The masters shorten a sealed chunk only when no snapshot needs the rest, and never lengthen it again, not even
 //! in a recovery from a backup. So each replica can
-//! drop what lies behind the length in its configuration, without a word to the others. It keeps its own length and its
+//! free the data beyond the length in its configuration, without coordination. It keeps its own length and its
 //! records, so that takeovers, forks and copies work between trimmed replicas and others. It refuses reads of the dropped
 //! part, which would otherwise pass for a hole (`ChunkState::kept_length`).
 //!
@@ -18,9 +18,9 @@ use common::wire::chunk_master::{CopyList, ListedCopy};
 use common::{ChunkHandle, Mutant, Span, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The data stays for this long, so that reads which have begun before the truncation can end.
+/// Truncated data stays for this long, so that reads which have begun before the truncation can end.
 const GRACE: Span = Span::from_ms(10_000);
-/// The first round waits for this much longer.
+/// Extra delay of the first round, to batch truncations that follow shortly.
 const GATHERED: Span = Span::from_ms(5000);
 /// Least time between two rounds. Each one costs two checkpoints of the whole index.
 const ROUND_EVERY: Span = Span::from_ms(30_000);
@@ -32,13 +32,13 @@ const ROUND_CHUNKS_MAX: usize = 16_384;
 const ASKED_MAX: usize = 64;
 const ASK_EVERY: Span = Span::from_ms(100);
 
-/// The chunks that may have data behind their end.
+/// The chunks that may have data beyond their truncated length.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Trims {
-    /// The masters may know a shorter length of these than their configuration here.
+    /// Chunks for which the masters may have a shorter length than the local configuration.
     outdated: BTreeSet<ChunkHandle>,
     next_query: Time,
-    /// These have such data, and it can go from this time on.
+    /// Chunks with data beyond their length, and the earliest time to trim each.
     due: BTreeMap<ChunkHandle, Time>,
     /// No round begins before this time.
     next_round: Time,
@@ -46,7 +46,7 @@ pub(crate) struct Trims {
     checkpoints_left: u8,
 }
 
-/// Whether a replica would drop enough, if its chunk had this length.
+/// Whether trimming the replica to the length `sealed` would free at least `BYTES_MIN`.
 fn is_worth_it(state: &ChunkState, sealed: Option<u64>) -> bool {
     let is_replica = !state.removed && !state.config.handle.is_strip();
     let end = sealed.and_then(|sealed| state.extents.end_for(sealed as u32));
@@ -60,7 +60,7 @@ fn has_write_behind_end(state: &ChunkState) -> bool {
 }
 
 impl Trims {
-    /// After the start of a store.
+    /// Finds the chunks to trim after recovery.
     pub fn recovered(chunks: &Chunks) -> Trims {
         let truncated = chunks.iter().filter(|chunk| is_worth_it(&chunk.state, chunk.config().sealed));
         Trims { due: truncated.map(|chunk| (chunk.handle(), Time(0))).collect(), ..Trims::default() }
@@ -73,7 +73,7 @@ impl Trims {
         }
     }
 
-    /// The inventory has got a page. It shows the truncations of which this store has not heard.
+    /// Checks a page of the inventory for truncations that this store has missed.
     pub fn on_list(&mut self, list: &CopyList, chunks: &Chunks, now: Time) {
         for copy in &list.copies {
             if let ListedCopy::Replica(config) = copy
@@ -85,24 +85,24 @@ impl Trims {
         }
     }
 
-    /// A replica has got another configuration.
+    /// Schedules a trim if the replica's new configuration has shortened it.
     pub fn on_config(&mut self, handle: ChunkHandle, chunks: &Chunks, now: Time) {
         if chunks.get(handle).is_some_and(|chunk| is_worth_it(&chunk.state, chunk.config().sealed)) {
             if self.due.is_empty() {
-                // The next round also takes the truncations of the next few seconds.
+                // Delay the round, to batch the truncations of the next few seconds.
                 self.next_round = self.next_round.max(now + GRACE + GATHERED);
             }
             self.due.entry(handle).or_insert(now + GRACE);
         }
     }
 
-    /// Ends all waiting.
+    /// Makes all scheduled trims due at once.
     pub fn force(&mut self) {
         self.due.values_mut().for_each(|due| *due = Time(0));
         self.next_round = Time(0);
     }
 
-    /// Asks the masters for the next outdated configurations. An answer that is lost is left to the inventory.
+    /// Asks the masters for the next outdated configurations. If a response is lost, the next inventory finds the truncation.
     pub fn ask_masters(&mut self, chunks: &mut Chunks, cx: &mut Context) {
         if self.outdated.is_empty() || cx.now < self.next_query || cx.in_session().is_none() {
             return;
@@ -124,7 +124,8 @@ impl Trims {
             return vec![];
         }
         self.next_round = cx.now + ROUND_EVERY;
-        // The log would bring the blocks of these chunks back: it has a record with all their extents.
+        // Skip chunks with a queued `Install` record: it lists all their extents, so a replay would restore
+        // the trimmed blocks.
         let installing: BTreeSet<_> = cx.store.installing().collect();
         let is_due = |handle: &ChunkHandle, due: &mut Time| {
             let may_grow = chunks.get(*handle).is_some_and(|chunk| has_write_behind_end(&chunk.state));

@@ -23,9 +23,9 @@ const WRITE_BACK_FOR_TWO: u64 = 3;
 /// Write back in bursts of this many bytes. Without them, every flush of the log would have to wait for some
 /// of the data.
 const WRITE_BACK_BURST: u64 = 2 * PIECE_BYTES_MAX as u64;
-/// Ignore this rate when this many eighths of the ring are in use. At four eighths new writes are refused.
+/// Stop pacing the write-back when this many eighths of the ring are in use. At four eighths new writes are refused.
 const HURRY_EIGHTHS: u64 = 3;
-/// Ignore this rate, too, when it has taken this long, in milliseconds.
+/// Stop pacing a write-back that has run for this many milliseconds.
 const HURRY_MS: u64 = 5000;
 /// Maximum number of blocks that one operation writes back.
 const WRITE_BACK_BLOCKS_MAX: u32 = (PIECE_BYTES_MAX / BLOCK_BYTES) as u32;
@@ -36,7 +36,7 @@ struct Move {
     handle: ChunkHandle,
     from: u32,
     to: u32,
-    /// The extents that it replaces, if they have not changed by then.
+    /// The in-memory extents that the run replaces, unless they are overwritten meanwhile.
     old: Vec<Extent>,
 }
 
@@ -68,7 +68,7 @@ pub(crate) struct WriteBack {
     /// The chunks that are still to be done, the first one from byte `from` on.
     chunks: VecDeque<ChunkHandle>,
     from: u32,
-    /// The log's head when it began, when that was, and how many bytes it has written since.
+    /// The log's head and the time at the start of this write-back, and the bytes written back since.
     head: u64,
     began: Time,
     bytes: u64,
@@ -78,18 +78,18 @@ pub(crate) struct WriteBack {
 }
 
 impl WriteBack {
-    /// Whether enough was logged since the last time.
+    /// Whether enough was logged since the last write-back to start another.
     pub fn is_due(&self, cx: &Context) -> bool {
         let log = &cx.store.log;
         log.head() - self.head.max(log.tail()) > log.capacity() / 8 * WRITE_BACK_EIGHTHS
     }
 
-    /// From now on, its rate follows what clients log.
+    /// Resets the pacing, which keeps the bytes written back proportional to the bytes logged from now on.
     pub fn begin(&mut self, cx: &Context) {
         (self.head, self.began, self.bytes) = (cx.store.log.head(), cx.now, 0);
     }
 
-    /// These chunks are to be written back.
+    /// Sets the chunks to write back.
     pub fn set_chunks(&mut self, chunks: VecDeque<ChunkHandle>) {
         (self.chunks, self.from) = (chunks, 0);
     }

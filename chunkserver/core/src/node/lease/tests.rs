@@ -28,7 +28,7 @@ fn answer(session: SessionId, sent: u64) -> HeartbeatAnswer {
     HeartbeatAnswer::extending(session, at(sent), SESSION_MS, ChunkHandle(100))
 }
 
-/// The same, with the instruction to delete these chunks.
+/// Like `answer`, with the instruction to delete these chunks.
 fn answer_with_removals(session: SessionId, sent: u64, chunks: &[u64]) -> HeartbeatAnswer {
     let mut answer = answer(session, sent);
     answer.renewal.removals = chunks.iter().map(|chunk| deletion(*chunk)).collect();
@@ -55,7 +55,7 @@ struct Store {
 }
 
 impl Store {
-    /// It has registered, and got the first lease.
+    /// A store that has registered and got its first lease.
     fn registered() -> Store {
         let config = StoreConfig {
             tag: 1,

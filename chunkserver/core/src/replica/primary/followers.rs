@@ -1,4 +1,4 @@
-//! What a primary knows of each replica of its chunk, including its own.
+//! The replication progress that a primary tracks for each replica of its chunk, including its own.
 
 use common::{Serial, StoreId, Time};
 
@@ -6,14 +6,14 @@ use common::{Serial, StoreId, Time};
 #[derive(Clone, Debug, Default)]
 pub(super) struct Follower {
     pub store: StoreId,
-    /// It has all records up to this one durably.
+    /// All records up to this one are durable on the replica.
     pub acked: Serial,
-    /// If it fetches the data of writes from this store: the fragment that it requested last, and when. As long as it
-    /// requests new fragments, it is not silent.
+    /// The last fragment that the replica fetched from this store, and when. A replica that keeps fetching
+    /// new fragments does not count as silent.
     pub fetched: ((Serial, u16), Time),
-    /// Since when it must give a sign of life because another replica is late (`probe_other_replicas`).
+    /// When the replica was probed for liveness because another replica is late (`probe_other_replicas`).
     pub probed: Option<Time>,
-    /// It had no space for a record, and gets it again after `SEND_AGAIN_MS`.
+    /// The replica had no space for a record, and gets it again after `SEND_AGAIN_MS`.
     pub had_no_room: bool,
 }
 
@@ -22,11 +22,12 @@ pub(super) struct Follower {
 pub(super) struct Followers {
     /// Sorted by store.
     all: Box<[Follower]>,
-    /// The replica for which writes wait alone (`stragglers.rs`), what it acknowledged last, and since when they wait.
+    /// The only replica that writes still wait for (`stragglers.rs`), its last acknowledged record, and when
+    /// the wait began.
     slowest: Option<(StoreId, Serial, Time)>,
-    /// The last replica for which they waited alone, and since when.
+    /// The last replica that alone delayed writes, and since when.
     pub last_slowest: Option<(StoreId, Time)>,
-    /// When a slow one was last reported.
+    /// When a slow replica was last reported to the masters.
     pub slow_reported: Time,
 }
 

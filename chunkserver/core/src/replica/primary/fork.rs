@@ -47,7 +47,7 @@ enum ForkStep {
     Resting(ChunkConfig),
     /// The replicas create the fork. These stores have not confirmed it yet.
     Making(ChunkConfig, BTreeSet<StoreId>),
-    /// All replicas have created it, and the masters must learn of it.
+    /// All replicas have created the fork, and the masters must learn of it.
     Made(ChunkConfig),
 }
 
@@ -189,7 +189,8 @@ impl Primary {
         let mut again = ASK_AGAIN_MS;
         match forking.step.clone() {
             ForkStep::Asking => chunk.query_masters(QueryKind::Fork { epoch }, cx),
-            // For a new epoch, the masters name another fork.
+            // The fork's handle is no longer usable. Request a new epoch, in which the masters assign
+            // another.
             ForkStep::Resting(_) | ForkStep::Making(..) if target.is_over => {
                 chunk.query_masters(QueryKind::Takeover { epoch }, cx)
             }
@@ -262,7 +263,7 @@ impl Forking {
         matches!(self.why, ForkReason::Snapshot(_))
     }
 
-    /// When the primary began to ask the replicas for the fork, if they have not all made it.
+    /// When the primary requested the fork from the replicas, if it still awaits confirmations.
     pub fn made_since(&self) -> Option<Time> {
         matches!(self.step, ForkStep::Making(..)).then_some(self.since)
     }
@@ -275,7 +276,7 @@ impl Forking {
         }
     }
 
-    /// The clients' requests that wait for it.
+    /// The clients' requests that wait for the fork.
     pub fn into_clients(self) -> Vec<ReplyTo> {
         match self.why {
             ForkReason::Snapshot(_) => vec![],

@@ -39,7 +39,7 @@ pub(super) struct Joining {
     /// The masters have been asked to add the replica. From then on only their answer ends the pause: they could add
     /// the replica later, which would lack writes that were accepted meanwhile.
     pub is_requested: bool,
-    /// The joining replica accepts the remembered answers of more than `COPY_ANSWERS_MAX` clients in one
+    /// The joining replica accepts the cached replies of more than `COPY_ANSWERS_MAX` clients in one
     /// message.
     takes_many: bool,
     /// The last uncommitted record that was sent to the joining replica, and when.
@@ -99,8 +99,9 @@ impl Primary {
         let CopyRequest { id: request, since, from } = request;
         let (to, copy, nonce) = request;
         let (extents, committed, length) = (&chunk.state.extents, chunk.state.last, chunk.state.length);
-        // This replica can be built on an old copy with records that its source, after a restart, did not know to be committed.
-        // It has them as uncommitted records, too, and sends them as such.
+        // Send nothing beyond the committed length. This replica may be built on an old copy with records
+        // that its restarted source did not know to be committed. These are in the uncommitted tail, too, and
+        // are sent with it.
         let changed = extents.changed(from, since, PIECE_BYTES_MAX as u32).filter(|(at, _)| *at < length);
         let Some((at, end)) = changed.map(|(at, end)| (at, end.min(length))) else {
             return cx.send(to, Peer::CopyData { copy, nonce, piece: None, committed, length });
@@ -152,7 +153,7 @@ impl Primary {
         }
     }
 
-    /// The joining replica requests the remembered answers of the clients after this one.
+    /// Sends the joining replica the next page of the reply cache, starting after the client `after`.
     pub fn on_copy_answers(
         &mut self,
         chunk: &Chunk,

@@ -14,7 +14,7 @@ use super::fork::Forking;
 use super::joining::Joining;
 use crate::context::ReplyTo;
 
-/// What a primary does instead of admitting writes.
+/// The operations in progress that pause writes.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Pauses {
     /// Clients that wait for the chunk to be sealed.

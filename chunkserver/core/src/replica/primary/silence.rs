@@ -1,5 +1,5 @@
-//! Replicas that do not do their part: they are silent, slow, or refuse. The primary sends them again what they lack, and
-//! reports them to the masters, which decide whether to remove them.
+//! Handles replicas that are unresponsive, slow, or refuse writes. The primary retransmits the records that
+//! they lack, and reports them to the masters, which decide whether to remove them.
 
 use super::takeover::TakeoverPhase;
 use crate::context::{Context, Timer};
@@ -28,7 +28,7 @@ impl Primary {
         cx.timer_in(wait, Timer::Answers(chunk.handle()));
     }
 
-    /// When a replica counts as silent unless it answers.
+    /// The deadline for a replica's acknowledgement, after which the replica counts as silent.
     fn late_at(&self, member: StoreId, cx: &Context) -> Time {
         let fetched = self.followers.get(member).map_or(Time(0), |follower| follower.fetched.1);
         let here = self.progress.max(fetched);
@@ -46,7 +46,8 @@ impl Primary {
         }
         let is_idle = self.is_serving() && chunk.state.tail.is_empty() && self.pauses.forking.is_none();
         if is_idle && now >= self.safe_after {
-            // A fork has ended without a write, whose commit would have brought the chunk to rest.
+            // A fork has ended without a following write, so no commit has removed the chunk from the busy
+            // list.
             return self.try_commit(chunk, cx);
         }
         let is_awaited = |member: &StoreId| match &self.phase {
@@ -98,8 +99,8 @@ impl Primary {
         silent
     }
 
-    /// A replica requests a fragment of a record. That shows that it has the one before. So it may be slow, but it does
-    /// answer, unless it requests the same fragment again.
+    /// Counts a replica's fetch of a new fragment as progress: the request shows that the previous fragment
+    /// arrived. A repeated request does not count.
     pub fn on_fetch(&mut self, from: StoreId, fragment: (Serial, u16), now: Time) {
         if let Some(follower) = self.followers.get_mut(from).filter(|_| fragment.1 > 0)
             && follower.fetched.0 < fragment
@@ -116,7 +117,8 @@ impl Primary {
         }
     }
 
-    /// A replica has acknowledged a write. Reports the one for which the writes have waited alone, if it is slow.
+    /// After an acknowledgement, reports the replica that alone delayed the write, if it is persistently
+    /// slow.
     pub(super) fn report_if_slow(&mut self, chunk: &mut ChunkMut, cx: &mut Context) {
         let Some((suspect, since)) = self.followers.end_lone_wait(cx.now) else { return };
         let is_due = cx.now.since(self.followers.slow_reported) >= Span::from_ms(SLOW_AGAIN_MS);
@@ -126,7 +128,7 @@ impl Primary {
         }
     }
 
-    /// The last replica for which the writes waited alone, and since when.
+    /// The last replica that alone delayed writes, and since when.
     pub fn last_waited_for(&self) -> Option<(StoreId, Time)> {
         self.followers.last_slowest
     }
@@ -139,7 +141,7 @@ impl Primary {
         }
     }
 
-    /// The masters have refused a request, with `is_deleted` because the chunk does not exist.
+    /// Schedules a retry after the masters refused a query. `is_deleted` means that the chunk does not exist.
     pub fn on_query_refused(&mut self, chunk: &Chunk, is_deleted: bool, cx: &mut Context) {
         if is_deleted {
             self.is_deleted = true;
@@ -148,8 +150,8 @@ impl Primary {
         cx.timer_in(ASK_AGAIN_MS, Timer::AskAgain(chunk.handle()));
     }
 
-    /// Some time after a refusal of the masters: requests the seal again, or sends the replicas again what
-    /// they have not acknowledged, and reports those that are still late.
+    /// Retries after a refusal of the masters: requests the seal again, or retransmits unacknowledged records
+    /// and reports replicas that are still late.
     pub fn ask_again(&mut self, chunk: &mut ChunkMut, cx: &mut Context) {
         if self.pauses.is_sealing() && chunk.state.tail.is_empty() {
             return self.continue_seal(chunk, cx);
@@ -168,7 +170,7 @@ impl Primary {
         }
     }
 
-    /// Sends a replica again what it has not answered.
+    /// Retransmits the writes or the takeover message that a replica has not acknowledged.
     pub fn send_again(&self, chunk: &mut ChunkMut, member: StoreId, cx: &mut Context) {
         match self.followers.get(member).filter(|_| member != cx.id) {
             Some(follower) if self.is_serving() => {
@@ -194,7 +196,7 @@ impl ReplicaMut<'_> {
         let is_serving = primary.is_serving();
         let Some(follower) = primary.followers.get_mut(from) else { return };
         match code {
-            // The replica has lost a committed record. No write can fill this gap, and it reports itself.
+            // The replica has lost a committed record. No write can fill this gap, and the replica reports itself to the masters.
             Code::Gap if applied < chunk.state.committed() => {}
             Code::Gap => primary.send_applies(chunk, from, applied.next(), cx),
             Code::StaleEpoch if epoch > chunk.epoch() => {

@@ -9,7 +9,8 @@ use common::wire::strips::Label;
 use common::{Epoch, Mutant};
 
 impl ReplicaMut<'_> {
-    /// Has this store take over as the primary in an epoch that the masters have named. Returns whether it has.
+    /// Starts the takeover that makes this store the primary in this epoch, if needed. Returns whether the
+    /// takeover is complete.
     pub fn lead(&mut self, epoch: Epoch, cx: &mut Context) -> bool {
         let chunk = &mut self.chunk;
         match self.primary.as_deref() {
@@ -33,7 +34,7 @@ impl ReplicaMut<'_> {
         }
         let is_last =
             chunk.state.last == label.last && chunk.state.tail.is_empty() || Mutant::RecodedWithWrite.on();
-        // The answer to another request must not pass for that of the switch.
+        // Wait for any pending query, whose response could be mistaken for the response to the switch.
         if !is_last
             || !primary.is_authoritative(chunk)
             || primary.pauses.delays_switch()
@@ -63,7 +64,8 @@ impl Primary {
         self.ask_for_switch(chunk, cx);
     }
 
-    /// The masters say that the switch can never happen. Returns whether that ends a pause.
+    /// Resumes writes after the masters have finally refused the switch to strips. Returns whether writes
+    /// were paused.
     pub fn end_switch(&mut self, chunk: &ChunkMut, cx: &mut Context) -> bool {
         self.pauses.switching.take().inspect(|_| chunk.resume(cx)).is_some()
     }

@@ -31,7 +31,7 @@ pub(crate) struct TailReport {
 }
 
 impl TailReport {
-    /// The records of this store.
+    /// Builds the report for the local replica.
     pub fn of(state: &ChunkState) -> TailReport {
         let tail = state.tail.iter().map(|r| (r.op.origin, r.op.serial)).collect();
         TailReport { committed: state.committed(), tail, last: state.last_point() }
@@ -89,8 +89,7 @@ impl ReplicaMut<'_> {
         let wait_ms = if Mutant::ForgetHold.on() { 0 } else { config.wait_ms };
         let follows = chunk.epoch().next() == epoch;
         let mut primary = Primary::new(&config.members, cx.now, cx.now + Span::from_ms(wait_ms));
-        // A truncation may have removed the chunk from its file, while a snapshot of which this store has not
-        // heard still needs it. Perhaps only the previous primary knew of that, so ask the masters before the
+        // A truncation may have removed the chunk from its file, while a snapshot that this store does not know still needs it. Perhaps only the previous primary knew of that, so ask the masters before the
         // next write. Only sealed chunks can be removed from a file and stay for a snapshot.
         let may_be_dropped = config.sealed.is_some() && !Mutant::TakenOverUnasked.on();
         primary.snapshot = (!may_be_dropped).then_some(0);
@@ -195,8 +194,8 @@ impl Primary {
         let own = TailReport::of(&chunk.state);
         let committed = reports.values().map(|r| r.committed).max().unwrap_or_default();
         if committed > own.last.1 {
-            // This store has lost a record, and the others have it no longer as one that can be fetched. So
-            // the takeover cannot end, and another replica must become the primary.
+            // This store has lost a committed record, and only uncommitted records can be fetched. So the
+            // takeover cannot complete, and another replica must become the primary.
             return chunk.found_incomplete(cx);
         }
         if !*durable_here || reports.len() < chunk.config().members.len() - 1 {
@@ -258,7 +257,7 @@ impl Primary {
         }
     }
 
-    /// When no replica has other records any more, the takeover is complete. The primary sends the replicas
+    /// When no replica has diverging records any more, the takeover is complete. The primary sends the replicas
     /// the records that they lack, and admits writes.
     fn serve_if_aligned(&mut self, chunk: &mut ChunkMut, cx: &mut Context) {
         if !matches!(&self.phase, TakeoverPhase::Aligning { awaiting } if awaiting.is_empty()) {

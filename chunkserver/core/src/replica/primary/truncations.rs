@@ -9,9 +9,8 @@ use common::limits::CHUNK_WAITING_MAX;
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::{ChunkHandle, Code, Mutant, Refusal};
 
-/// Maximum size of `WorkLists::unconfirmed_lengths`, the chunks whose length may be outdated, at which a request
-/// of a client may add another one. Above it the client has to repeat the request. Reports of the masters are
-/// not limited.
+/// Limit on the entries that clients can add to `WorkLists::unconfirmed_lengths`. Above it, the client must
+/// retry. Truncations that the masters report are always added.
 const UNCONFIRMED_LENGTHS_MAX: usize = 1 << 20;
 
 /// The client request that needs the new length. `None` if the store itself needs it.
@@ -20,14 +19,13 @@ type LengthRequest = Option<ReplyTo>;
 /// Requests for the new length of a truncated chunk.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Truncations {
-    /// The masters' next response answers these.
+    /// Requests that the pending query to the masters will answer.
     sent: Vec<LengthRequest>,
-    /// These came while another request to the masters was in progress, and need one of their own.
+    /// Requests that arrived while a query was pending, and need a new query.
     postponed: Vec<LengthRequest>,
 }
 
 impl Truncations {
-    /// The requests of clients.
     pub fn into_clients(self) -> impl Iterator<Item = ReplyTo> {
         self.sent.into_iter().chain(self.postponed).flatten()
     }
@@ -80,7 +78,7 @@ impl Primary {
         }
     }
 
-    /// The masters have responded. The length is up to date if they were asked after the store had heard of the
+    /// The masters have responded. The length is up to date if they were asked after the store had learned of the
     /// truncation. Returns the clients that this response answers.
     pub fn on_length(
         &mut self,
@@ -96,7 +94,7 @@ impl Primary {
         answered.into_iter().flatten().collect()
     }
 
-    /// Asks the masters for truncations that came in the meantime, unless another request is in progress.
+    /// Sends the query for the postponed length requests, unless another query is pending.
     pub fn query_postponed_length(&mut self, chunk: &mut ChunkMut, cx: &mut Context) {
         if !chunk.has_open_query() && !self.truncations.postponed.is_empty() {
             self.truncations.sent = std::mem::take(&mut self.truncations.postponed);
@@ -108,7 +106,7 @@ impl Primary {
 impl ChunkMut<'_> {
     /// The masters say that a chunk does not exist. Answers the clients that wait to report its truncation.
     ///
-    /// They take `NoSuchChunk` as proof that no further write is acknowledged. Only the primary of the epoch that they
+    /// Clients take `NoSuchChunk` as proof that no further write is acknowledged. Only the primary of the epoch that they
     /// name can promise that: if this store has not taken over yet, or was replaced, another one still admits writes. The
     /// clients then ask again, until this store is told to delete the chunk or all stores know of the truncation.
     pub(in crate::replica) fn answer_waiting_truncations(&mut self, cx: &mut Context) {

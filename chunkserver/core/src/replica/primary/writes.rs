@@ -1,4 +1,4 @@
-//! The way of a write through the primary: admission, replication and commit.
+//! The primary's write path: admission, replication and commit.
 
 use super::followers::Follower;
 use crate::context::{ClientRequest, Context, Timer, Writer};
@@ -39,7 +39,8 @@ impl Primary {
             // answer when it is committed.
             return self.replies.entry(id).or_default().push(writer);
         }
-        // This comes after the search for earlier attempts, so the client knows that the write has had no effect.
+        // Check the fence only after deduplication, so that this refusal proves that the write has had no
+        // effect.
         if cx.lease.fences().stopping(id.client).is_some() && !Mutant::FenceIgnored.on() {
             return cx.refuse(&request, Code::ClientEnded);
         }
@@ -57,20 +58,20 @@ impl Primary {
             _ if self.pauses.is_sealing() => Some(Code::Sealed),
             (Some(_), None) => Some(Code::Sealed),
             (Some(sealed), Some(_)) if end > sealed => Some(Code::BeyondEnd),
-            // The writer takes the chunk for open, so it would not report this write, and readers would keep old data.
+            // The writer believes that the chunk is unsealed, so it would not report this overwrite to the
+            // masters, and readers would keep stale cached data.
             (Some(_), Some(_)) if create.as_ref().is_some_and(|c| c.sealed.is_none()) => Some(Code::Sealed),
             _ if end > CHUNK_BYTES_MAX => Some(Code::ChunkFull),
             _ if chunk.state.tail.len() >= CHUNK_WINDOW || cx.store.log.admits_no_more() => Some(Code::Busy),
-            // The chunk has no space to remember the answer, so a later retry would be applied again. An
-            // append can go to the next chunk. A write at an offset must wait until this chunk forgets other
-            // answers.
+            // The reply cache is full, so a retry of this write would be applied twice. An append can go to
+            // the next chunk. A write at an offset must wait until cached replies expire.
             (_, None) if !can_remember => Some(Code::ChunkFull),
             (_, Some(_)) if !can_remember => Some(Code::Busy),
             _ => None,
         };
         if let Some(code) = refused {
             if !can_remember {
-                // Forget idle clients, even if there are only few.
+                // Free space in the reply cache by expiring idle clients, even if the chunk has few clients.
                 cx.watch_clients(handle, chunk.state.committed());
             }
             return cx.refuse(&request, code);
@@ -112,7 +113,7 @@ impl Primary {
         self.try_commit(chunk, cx);
     }
 
-    /// A secondary has all records up to this one durably.
+    /// Handles a secondary's acknowledgement that all records up to `serial` are durable there.
     pub fn on_applied(
         &mut self,
         chunk: &mut ChunkMut,
@@ -199,8 +200,8 @@ impl Primary {
     }
 }
 
-/// The answer to a write that was committed before, or `OutsideWindow` if the chunk has dropped it.
-/// `None` if the write is new or still in progress.
+/// The cached reply to a committed write, or `OutsideWindow` if it was evicted. `None` if the write is new or
+/// still in progress.
 pub(crate) fn remembered_answer(
     state: &ChunkState,
     request: RequestId,

@@ -16,7 +16,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 const BLOCK: u32 = BLOCK_BYTES as u32;
-/// A step of the scan ends with the chunk in which it has seen this many chunks and extents.
+/// Work limit of one scan step, in chunks plus extents. A step always finishes its current chunk.
 const STEP_ITEMS: usize = 4096;
 
 /// Consecutive blocks with consecutive bytes of a chunk. A fork has them at the same offset as its original. Of runs that
@@ -57,7 +57,7 @@ impl BlockRun {
         })
     }
 
-    /// The parts of these chunks' extents that lie in this run. `None` unless they are all references to its blocks.
+    /// The parts of these chunks' extents that lie in this run. `None` if its blocks have further references.
     fn references(
         &self,
         handles: impl Iterator<Item = ChunkHandle>,
@@ -91,7 +91,7 @@ struct Reference {
 #[derive(Clone, Debug)]
 pub(in crate::upkeep) struct LiveRun {
     run: BlockRun,
-    /// By chunk and offset.
+    /// Sorted by chunk and offset.
     references: Vec<Reference>,
 }
 
@@ -100,8 +100,8 @@ impl LiveRun {
         self.run.bytes.0
     }
 
-    /// What to read, and the chunk that is corrupt if that fails. If no chunk has all of the blocks, none is blamed, and
-    /// the scrub finds the right one.
+    /// The chunk to mark as corrupt if the read fails, and the parts to read. If no chunk has all of the
+    /// blocks, none is blamed, and the scrub finds the right one.
     pub fn parts(&self) -> (ChunkHandle, Vec<Part>) {
         let BlockRun { segment, block, bytes: Reverse(len), offset } = self.run;
         let has_all = |reference: &&Reference| BlockRun::of(&reference.extent) == Some(self.run);

@@ -23,10 +23,10 @@ const ROOM_PARTS: u64 = 2;
 const CRAMPED_BLOCKS: u64 = 4 * WINDOW_BLOCKS as u64;
 /// Number of the best victims that a survey remembers.
 const CANDIDATES_MAX: usize = 1024;
-/// A step ends with the segment in which it has seen this many runs and windows.
+/// Work limit of one survey step, in runs plus windows. A step always finishes its current segment.
 const STEP_ITEMS: usize = 4096;
 
-/// What a round is for.
+/// The aim of a round of compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Goal {
     /// Make this many of the stranded bytes usable.
@@ -56,7 +56,8 @@ struct Destinations {
 }
 
 impl Destinations {
-    /// Adds a run, unless there are enough for any round, whichever of them its victims contain.
+    /// Adds a run, up to four times `needed_max` blocks. The margin covers runs that turn out to lie in
+    /// victims.
     fn add(&mut self, run: Blocks, needed_max: u64) {
         if self.blocks < 4 * needed_max {
             self.runs.push(run);
