@@ -9,17 +9,17 @@ use common::{ChunkHandle, Code, Refusal, SessionId, Span, StoreId, Time};
 const REFUSED_PAUSE: Span = Span::from_ms(1000);
 /// Pause before another registration while the masters think that the store's previous process is alive.
 const IN_USE_PAUSE: Span = Span::from_ms(100);
-/// After this time the store gives up: if that process were dead, its lease would have ended long before.
+/// How long a store retries a registration that is refused as in use. The lease of a dead previous process
+/// would have expired long before.
 const IN_USE_LIMIT: Span = Span::from_ms(5 * SESSION_MS);
 
-/// The registration of a store.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Registration {
     /// Whether the chunkserver has a certificate.
     pub has_certificate: bool,
     /// How often the masters had been recovered when they gave the store its last lease.
     pub generation: u16,
-    /// Since when the masters have taken the store's previous process for alive.
+    /// When the masters first refused the registration because the store's previous process seemed alive.
     in_use_since: Option<Time>,
 }
 
@@ -28,7 +28,7 @@ pub struct Registration {
 pub enum Next {
     /// The masters have given the store this lease, and will give the next chunk this handle or a higher one.
     Begin(StoreId, SessionId, ChunkHandle),
-    /// The masters are being recovered: tell them which chunks the store has after this one.
+    /// The masters are being recovered, and request the list of the store's chunks after this handle.
     ReportChunks(Option<ChunkHandle>),
     /// Register again after this pause.
     Again(Obstacle, Span),
@@ -43,9 +43,8 @@ pub enum Next {
 pub enum Obstacle {
     /// No leading master has answered.
     NoAnswer,
-    /// The masters take the store's previous process for alive. `is_new` is set the first time.
+    /// The masters consider the store's previous process alive.
     InUse {
-        /// The masters' refusal.
         refusal: Refusal,
         /// Whether this is the first such answer in a row.
         is_new: bool,
@@ -56,7 +55,7 @@ pub enum Obstacle {
     OldConnection(Refusal),
     /// The masters have another protocol version, or belong to another cluster.
     WrongMasters(Refusal),
-    /// The masters are older than the last recovery, and were recovered only this often.
+    /// The masters' generation (number of recoveries) is lower than the one that the store has seen.
     OldMasters(u16),
 }
 
@@ -77,8 +76,7 @@ impl Registration {
             Err(Some(refusal)) => (refusal, false),
             Ok(_) | Err(None) => return Next::Again(Obstacle::NoAnswer, Span(0)),
         };
-        // Earlier builds know no code for this, so only the text tells it from a wrong version.
-        if !self.has_certificate && refusal.about.contains("needs a credential file") {
+        if !self.has_certificate && demands_certificate(&refusal) {
             return Next::Again(Obstacle::NoCertificate, REFUSED_PAUSE);
         }
         if !is_by_leader {
@@ -104,6 +102,12 @@ impl Registration {
         }
         Next::Again(Obstacle::InUse { refusal, is_new }, IN_USE_PAUSE)
     }
+}
+
+/// Whether the masters refuse a caller for lack of a certificate. Earlier builds have no code for that, so
+/// only the text distinguishes it from a version mismatch.
+fn demands_certificate(refusal: &Refusal) -> bool {
+    refusal.about.contains("needs a credential file")
 }
 
 #[cfg(test)]
