@@ -28,8 +28,9 @@ use common::wire::chunk_master::{StoreReply, StoreRequest};
 use common::wire::client_master::{MasterReply, MasterRequest};
 use common_net::{Masters, Unanswered, Wait};
 use monitor::Monitor;
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
@@ -122,7 +123,7 @@ impl Server {
     /// Logs from time to time that no master answers, and which ones were asked. Returns the response
     /// unchanged.
     pub(crate) fn log_if_unanswered<T>(&self, answer: Result<T, Unanswered>) -> Result<T, Unanswered> {
-        let mut reminder = self.unanswered.lock().expect("never poisoned");
+        let mut reminder = self.unanswered.lock();
         match &answer {
             Err(Unanswered::Late { last, .. }) if reminder.is_due(now()) => {
                 let masters = self.config.masters.join(", ");

@@ -14,10 +14,11 @@ use anyhow::Context;
 use chunkserver_core::server::{DirOwner, Next, Stores, server_uuid, wait_for_directories};
 use common::ClusterId;
 use common_net::http;
+use parking_lot::Mutex;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
@@ -169,7 +170,7 @@ async fn keep(
         let (why, ended) = match opened {
             Err(why) => (why, None),
             Ok(mut shard) => {
-                stores.lock().expect("never poisoned").serves(store, now());
+                stores.lock().serves(store, now());
                 let ended = std::mem::replace(&mut shard.ended, tokio::sync::oneshot::channel().1);
                 match control::store(&server, shard, stopped.clone()).await {
                     Err(why) => (why, Some(ended)),
@@ -181,7 +182,7 @@ async fn keep(
             }
         };
         server.monitor.on_failed(store);
-        let next = stores.lock().expect("never poisoned").fails(store, format!("{why:#}"), now());
+        let next = stores.lock().fails(store, format!("{why:#}"), now());
         let pause = match next {
             Next::Again(pause) => Duration::from_nanos(pause.0),
             Next::End(reasons) if reasons.len() == 1 => return Err(why),

@@ -61,7 +61,7 @@ pub async fn report(server: &Server, uuid: u128) {
         let text = std::fs::read_to_string(dir.join(FILE))?;
         anyhow::Ok(toml::from_str::<KnownCallers>(&text)?)
     };
-    let latest = server.callers.lock().expect("never poisoned").clone();
+    let latest = server.callers.lock().clone();
     let latest = match latest {
         Some(latest) => Some(latest),
         None => in_data_directories(server, read).await.ok(),

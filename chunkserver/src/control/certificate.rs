@@ -36,7 +36,7 @@ pub async fn follow(server: &Server) -> Infallible {
         server.access_changed.notified().await;
     }
     loop {
-        let callers = server.callers.lock().expect("never poisoned").clone();
+        let callers = server.callers.lock().clone();
         if let Some(callers) = callers.filter(|callers| saved.as_ref() != Some(callers)) {
             match callers_file::save(server, callers.clone()).await {
                 Ok(()) => saved = Some(callers),

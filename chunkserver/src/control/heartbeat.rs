@@ -20,7 +20,7 @@ use common::wire::chunk_master::{
 };
 use common::{Code, SessionId, StoreId, Time};
 use common_net::Unanswered;
-use std::sync::Mutex;
+use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -212,7 +212,7 @@ impl Lease<'_> {
 
     fn on_access_list(&self, list: AccessList) {
         self.server.own.set_permissive(list.is_permissive);
-        *self.server.callers.lock().expect("never poisoned") = Some(KnownCallers::from(&list));
+        *self.server.callers.lock() = Some(KnownCallers::from(&list));
         // The shard needs the new list before its lease is extended: `cairn admin client remove` waits until every
         // store with a lease has it.
         let _ = self.shard.to.send(ToShard::Access(list));
@@ -244,7 +244,7 @@ impl Lease<'_> {
 
     /// If the disk has failed, ends the lease at the masters. The core has ended it here.
     async fn end_if_failed(&self) -> anyhow::Result<()> {
-        let why = self.failed.lock().expect("never poisoned").clone();
+        let why = self.failed.lock().clone();
         let Some(why) = why else { return Ok(()) };
         // Fetch a last report, so that the metrics include the disk error.
         if let Some(report) = probe(self.shard).await {

@@ -11,7 +11,8 @@ use common::wire::figures::StoreFigures;
 use common::wire::slow::SlowRequest;
 use common::{SessionId, StoreId, Time};
 use common_net::http::{self, Routes};
-use std::sync::{Arc, Mutex};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// A store, as far as the control thread knows.
@@ -47,7 +48,7 @@ impl Monitor {
     }
 
     fn change(&self, store: usize, change: impl FnOnce(&mut StoreView)) {
-        change(&mut self.0.lock().expect("never poisoned")[store]);
+        change(&mut self.0.lock()[store]);
     }
 
     /// Records that a store was opened, and when its last complete scrub ended.
@@ -61,7 +62,7 @@ impl Monitor {
 
     /// The time of the last complete scrub, if it is due to be saved in the store's directory.
     pub fn scrub_to_record(&self, store: usize) -> Option<SystemTime> {
-        let view = &mut self.0.lock().expect("never poisoned")[store];
+        let view = &mut self.0.lock()[store];
         let (recorded, scrubbed) = (view.scrub_recorded?, view.scrubbed?);
         let is_due = scrubbed.duration_since(recorded).is_ok_and(|later| later >= RECORD_EVERY);
         is_due.then(|| *view.scrub_recorded.insert(scrubbed))
@@ -74,7 +75,7 @@ impl Monitor {
 
     /// The id and the last lease of a store that has registered.
     pub fn last_lease(&self, store: usize) -> Option<(StoreId, SessionId)> {
-        let view = self.0.lock().expect("never poisoned")[store];
+        let view = self.0.lock()[store];
         Some((view.id?, view.session))
     }
 
@@ -113,7 +114,7 @@ impl Monitor {
 
     /// The load of a store, once it has reported. Its scrub should read all data in this many seconds.
     pub fn figures(&self, store: usize, scrub_period_s: u64) -> Option<StoreFigures> {
-        let view = self.0.lock().expect("never poisoned")[store];
+        let view = self.0.lock()[store];
         let since = view.scrubbed.and_then(|at| at.elapsed().ok()).unwrap_or_default();
         let (scrubbed_ms, scrub_period_ms) = (since.as_millis() as u64, scrub_period_s.saturating_mul(1000));
         view.report.map(|report| StoreFigures { scrubbed_ms, scrub_period_ms, ..figures(&report) })
@@ -121,19 +122,19 @@ impl Monitor {
 
     /// How much of the scrub's present pass is done, in thousandths, once the store has reported.
     pub fn scrub_per_mille(&self, store: usize) -> Option<u16> {
-        self.0.lock().expect("never poisoned")[store].report.map(|report| report.stats.scrub_per_mille)
+        self.0.lock()[store].report.map(|report| report.stats.scrub_per_mille)
     }
 
     /// The requests that took long and that no earlier call has returned.
     pub fn slow_requests(&self, store: usize) -> Vec<SlowRequest> {
-        let mut stores = self.0.lock().expect("never poisoned");
+        let mut stores = self.0.lock();
         let view = &mut stores[store];
         let slow = view.report.map(|report| report.counters.slow);
         slow.map_or(vec![], |slow| slow.new_ones(&mut view.slow_known, view.id))
     }
 
     fn stores(&self) -> Vec<StoreView> {
-        self.0.lock().expect("never poisoned").clone()
+        self.0.lock().clone()
     }
 
     /// Checks that every store with a working disk has a lease.

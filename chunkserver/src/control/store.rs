@@ -17,9 +17,10 @@ use common::wire::chunk_master::{Register, StoreReply, StoreRequest};
 use common::wire::strips::RememberedCluster;
 use common::{ChunkHandle, Code, Refusal, SessionId, Span, StoreId};
 use common_net::{Masters, Unanswered};
+use parking_lot::Mutex;
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
@@ -66,7 +67,7 @@ pub async fn store(
         let keeping = keep_session(server, &mut shard, (&mut newest, &mut positions), news, &shared);
         tokio::select! {
             done = keeping => done,
-            _ = answering => match shared.failed.lock().expect("never poisoned").take() {
+            _ = answering => match shared.failed.lock().take() {
                 Some(why) => Err(anyhow::anyhow!("the disk has failed: {why}")),
                 None => Err(anyhow::anyhow!("the store's thread has ended; see the log")),
             },
@@ -122,7 +123,7 @@ async fn answer_shard(
         match message {
             FromShard::Query(asked) => {
                 let (masters, to) = (masters.clone(), to.clone());
-                let (store, session) = *current.lock().expect("never poisoned");
+                let (store, session) = *current.lock();
                 tokio::spawn(async move {
                     let request = asked.request(store, session);
                     let began = Instant::now();
@@ -140,7 +141,7 @@ async fn answer_shard(
             }
             FromShard::Failed(why) => {
                 tracing::error!(%why, "the disk has failed: the store is out of service; see dmesg. If the disk is broken, replace it (docs/replace.md)");
-                *failed.lock().expect("never poisoned") = Some(why);
+                *failed.lock() = Some(why);
                 early.notify_one();
             }
         }
@@ -225,7 +226,7 @@ async fn keep_session(
         }
         tracing::info!(%store, %session, addr = %shard.addr, "in session");
         server.monitor.on_registered(shard.index, store, session);
-        *current.lock().expect("never poisoned") = (store, session);
+        *current.lock() = (store, session);
         let _ = shard.to.send(ToShard::Begin(store, masters.cluster(), session, next_chunk));
         if local.is_empty() {
             let (dir, board) = (shard.path.clone(), shard.validity_table.clone());

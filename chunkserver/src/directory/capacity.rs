@@ -3,12 +3,13 @@
 use crate::directory::DataDir;
 use crate::io::disk::room;
 use chunkserver_core::Stats;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// How often the free space of a disk is checked.
@@ -20,11 +21,11 @@ pub struct Devices(Arc<Mutex<BTreeMap<usize, u64>>>);
 
 impl Devices {
     pub fn set(&self, store: usize, device: u64) {
-        self.0.lock().expect("never poisoned").insert(store, device);
+        self.0.lock().insert(store, device);
     }
 
     fn stores_on(&self, device: u64) -> u64 {
-        self.0.lock().expect("never poisoned").values().filter(|other| **other == device).count() as u64
+        self.0.lock().values().filter(|other| **other == device).count() as u64
     }
 }
 

@@ -5,9 +5,10 @@ use anyhow::{Context, anyhow};
 use common::ClusterId;
 use common::wire::Caller;
 use common_net::{Credential, CredentialFile, Credentials, Introduction, Masters, Plain};
+use parking_lot::Mutex;
 use std::io::ErrorKind;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::SystemTime;
 use tokio::sync::watch;
 
@@ -136,14 +137,14 @@ impl OwnCredential {
 
     /// The credential files that each data directory must have.
     pub fn copy(&self) -> Option<CredentialCopy> {
-        self.copy.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.copy.lock().clone()
     }
 
     /// Replaces the credential for all connections from now on.
     pub fn set(&self, copy: CredentialCopy) {
         self.to_masters.set(copy.latest.credential.clone());
         self.to_others.set(copy.shown().clone());
-        *self.copy.lock().unwrap_or_else(PoisonError::into_inner) = Some(copy);
+        *self.copy.lock() = Some(copy);
     }
 
     /// Whether the masters serve callers without certificates, too. Then this server does so as well.

@@ -2,12 +2,13 @@
 //! reads and writes would go on without an error, and their data would be gone at its next start.
 
 use crate::io::disk::SUBDIRECTORIES;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Interval between checks of the directory against the expected files.
@@ -62,10 +63,6 @@ impl KnownFiles {
         &self.dir
     }
 
-    fn files(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Known>> {
-        self.files.lock().expect("never poisoned")
-    }
-
     /// Runs an operation of the store that gives a file this length, and may create it. This blocks.
     pub fn resize(
         &self,
@@ -87,14 +84,14 @@ impl KnownFiles {
     }
 
     fn change(&self, path: &Path, how: impl FnOnce(&mut Known)) {
-        how(self.files().entry(path.into()).or_default());
+        how(self.files.lock().entry(path.into()).or_default());
     }
 
     /// Returns a message about the first lost or truncated file. If there is none, records the new files and
     /// lengths.
     fn look(&self) -> io::Result<Option<String>> {
         let loss = |path: &Path, harm| Some(format!("{} was {harm} while the store ran", path.display()));
-        let before = self.files().clone();
+        let before = self.files.lock().clone();
         let mut found = BTreeMap::new();
         for sub in SUBDIRECTORIES.map(|sub| self.dir.join(sub)) {
             match list(&sub, &mut found) {
@@ -106,7 +103,7 @@ impl KnownFiles {
         if !meta.try_exists()? {
             return Ok(loss(&meta, GONE));
         }
-        let mut files = self.files();
+        let mut files = self.files.lock();
         for path in found.keys() {
             files.entry(path.clone()).or_default();
         }

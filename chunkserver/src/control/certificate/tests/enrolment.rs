@@ -11,8 +11,9 @@ use common::{ClusterId, Code, PeerIdentity, Principal, PublicKey, ServerId};
 use common_net::{
     Authority, Credential, CredentialFile, Credentials, Frame, Handler, Reply, ReplyFuture, serve_as,
 };
+use parking_lot::Mutex;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use tempfile::TempDir;
 
 const CLUSTER: ClusterId = ClusterId(0xaa);
@@ -30,8 +31,7 @@ struct Master {
 
 impl Master {
     fn trusts(&self, authorities: &[&Arc<Authority>]) {
-        *self.authorities.lock().unwrap() =
-            authorities.iter().map(|authority| Arc::clone(authority)).collect();
+        *self.authorities.lock() = authorities.iter().map(|authority| Arc::clone(authority)).collect();
     }
 }
 
@@ -49,7 +49,7 @@ impl Handler for Master {
                 *key
             }
             (PeerIdentity::Open, MasterRequest::Access(AccessRequest::Enroll { key, .. })) => {
-                self.enrolled.lock().unwrap().push(key);
+                self.enrolled.lock().push(key);
                 key
             }
             // A client of the masters asks for the addresses of the others, too.
@@ -58,8 +58,8 @@ impl Handler for Master {
                 return Box::pin(async { Reply::new(refused, vec![]) });
             }
         };
-        let authorities = self.authorities.lock().unwrap();
-        let reply = match self.refusals.lock().unwrap().pop() {
+        let authorities = self.authorities.lock();
+        let reply = match self.refusals.lock().pop() {
             Some(code) => MasterReply::refused(code, ""),
             None => MasterReply::Access(AccessReply::Certificate {
                 who: SERVER,
@@ -159,7 +159,7 @@ async fn a_running_chunkserver_gets_its_certificate_for_the_same_key_after_a_cra
     let dirs: [TempDir; 2] = new_dirs();
     let server = start(&[&dirs[0], &dirs[1]], &master, Credentials::default()).await;
     server.own.set_permissive(true);
-    master.refusals.lock().unwrap().push(Code::NoRight);
+    master.refusals.lock().push(Code::NoRight);
     assert!(enrolment::look(&server).await.is_err());
     assert!(server.own.copy().is_none() && credential::read(dirs[0].path()).unwrap().is_none());
     // The answer was lost, and one of the disks, too.
@@ -167,7 +167,7 @@ async fn a_running_chunkserver_gets_its_certificate_for_the_same_key_after_a_cra
     let restarted = start(&[&dirs[0], &dirs[1]], &master, Credentials::default()).await;
     enrolment::finish(&restarted).await;
 
-    let keys = master.enrolled.lock().unwrap().clone();
+    let keys = master.enrolled.lock().clone();
     assert!(keys.len() == 2 && keys[0] == keys[1]);
     let credential = restarted.own.to_others.get().expect("it has a certificate");
     assert_eq!((credential.principal(), credential.key()), (Some(SERVER), Some(keys[0])));
