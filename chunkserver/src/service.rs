@@ -212,7 +212,7 @@ async fn open(server: Arc<Server>, store: usize) -> anyhow::Result<ShardHandle> 
         let path = &config.data[store];
         let dir = directory::open(path, config, server.files, server.uuid, server.own.copy().as_ref())
             .with_context(|| format!("open data directory {}", path.display()))?;
-        shard::start(store, dir, config, (server.files, server.own.to_others.clone()), server.devices.clone())
+        shard::start(store, dir, config, server.files, server.own.to_others.clone(), server.devices.clone())
     };
     spawn_blocking(open).await.context("a thread that opens a store has ended")?
 }

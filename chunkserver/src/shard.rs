@@ -74,7 +74,12 @@ pub enum ToShard {
     /// Requests a report.
     Probe(oneshot::Sender<Report>),
     /// Requests the next page of the store's chunks or strips, for masters that are being recovered.
-    ListChunks((u128, RememberedCluster), ChunkHandle, oneshot::Sender<StoreRequest>),
+    ListChunks {
+        uuid: u128,
+        cluster: RememberedCluster,
+        after: ChunkHandle,
+        answer: oneshot::Sender<StoreRequest>,
+    },
     /// Write a checkpoint and end.
     Stop,
 }
@@ -196,7 +201,8 @@ pub fn start(
     store: usize,
     dir: DataDir,
     config: &Config,
-    (files, credentials): (Files, Credentials),
+    files: Files,
+    credentials: Credentials,
     devices: Devices,
 ) -> anyhow::Result<ShardHandle> {
     devices.set(store, dir.dev_ino.0);
@@ -229,9 +235,8 @@ pub fn start(
     let (up, is_up) = std_mpsc::channel();
     let choice = config.engine;
     let serve = move || {
-        let main = |engine| {
-            run(dir, listener, (engine, files), (credentials, ticket), validity_table, (inbox, outbox))
-        };
+        let setup = ShardSetup { files, credentials, ticket, validity_table, inbox, control: outbox };
+        let main = |engine| run(dir, listener, engine, setup);
         let ring = match ring(choice) {
             Ok(ring) => ring,
             Err(error) => return drop(up.send(Err(error))),
@@ -256,14 +261,18 @@ pub fn start(
     Ok(handle)
 }
 
-async fn run(
-    dir: DataDir,
-    listener: std::net::TcpListener,
-    (engine, files): (Engine, Files),
-    (credentials, ticket): (Credentials, FileTicket),
-    board: Arc<ValidityTable>,
-    (mut inbox, control): (mpsc::UnboundedReceiver<ToShard>, mpsc::UnboundedSender<FromShard>),
-) {
+/// The limits, credentials and channels that a shard's thread starts with.
+struct ShardSetup {
+    files: Files,
+    credentials: Credentials,
+    ticket: FileTicket,
+    validity_table: Arc<ValidityTable>,
+    inbox: mpsc::UnboundedReceiver<ToShard>,
+    control: mpsc::UnboundedSender<FromShard>,
+}
+
+async fn run(dir: DataDir, listener: std::net::TcpListener, engine: Engine, setup: ShardSetup) {
+    let ShardSetup { files, credentials, ticket, validity_table, mut inbox, control } = setup;
     let DataDir { files: known_files, recovered, locked, lock, .. } = dir;
     let (id, cluster, session, next_chunk) = loop {
         match inbox.recv().await {
@@ -280,12 +289,13 @@ async fn run(
                     engine,
                 });
             }
-            Some(ToShard::ListChunks(store, after, answer)) => {
+            Some(ToShard::ListChunks { uuid, cluster, after, answer }) => {
                 let from = |after| recovered.chunks.range((Bound::Excluded(after), Bound::Unbounded));
                 let chunks = from(after).take_while(|(handle, _)| !handle.is_strip());
                 let strips = from(after.max(ChunkHandle::HOLE.strip(0)));
                 let _ = answer.send(report(
-                    store,
+                    uuid,
+                    cluster,
                     chunks.map(|(_, state)| state.reported()),
                     strips.filter_map(|(_, state)| state.reported_strip()),
                     |strip| recovered.tombstones.get(&strip).copied().unwrap_or_default(),
@@ -313,7 +323,7 @@ async fn run(
         not_accepting_since: Cell::new(None),
         node: RefCell::new(Node::new(id, recovered)),
         disk,
-        validity_table: board,
+        validity_table,
         control,
         conns: RefCell::default(),
         owed: Rc::default(),
@@ -361,10 +371,10 @@ async fn run(
                 let _ = answer.send(shard.report());
                 crate::io::buffers::free_unused(std::time::Instant::now());
             }
-            ToShard::ListChunks(store, after, answer) => {
+            ToShard::ListChunks { uuid, cluster, after, answer } => {
                 let node = shard.node.borrow();
                 let (chunks, strips) = (node.chunks_after(after), node.strips_after(after));
-                let _ = answer.send(report(store, chunks, strips, |strip| node.tombstone(strip)));
+                let _ = answer.send(report(uuid, cluster, chunks, strips, |strip| node.tombstone(strip)));
             }
             ToShard::Stop => break,
         }
@@ -375,12 +385,14 @@ async fn run(
 
 /// The next report for masters that are being recovered. Only a store that has strips names them.
 fn report(
-    (uuid, cluster): (u128, RememberedCluster),
+    uuid: u128,
+    cluster: RememberedCluster,
     chunks: impl Iterator<Item = ReportedChunk>,
     strips: impl Iterator<Item = ReportedStrip>,
     tombstone_of: impl Fn(ChunkHandle) -> Epoch,
 ) -> StoreRequest {
-    let ((chunks, is_all), (strips, last)) = (some_of(chunks), some_of(strips));
+    let (chunks, is_all) = some_of(chunks);
+    let (strips, last) = some_of(strips);
     let removals = Late(strips.iter().filter_map(|held| held.removal(tombstone_of(held.strip))).collect());
     match chunks.is_empty() && !strips.is_empty() {
         true => StoreRequest::ReportStrips { uuid, strips, cluster, last, removals },

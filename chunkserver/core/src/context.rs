@@ -24,7 +24,7 @@ pub(crate) use comparison::Completeness;
 pub(crate) use overwrites::Writer;
 pub(crate) use reads::{CopyRequestId, ReadFor};
 pub(crate) use request::{ClientRequest, ReplyTo, refused};
-pub(crate) use staging::{Upstream, piece_len};
+pub(crate) use staging::{PushedFragment, Upstream, piece_len};
 pub(crate) use tasks::Task;
 pub(crate) use timers::Timer;
 

@@ -104,7 +104,7 @@ impl Node {
             Input::Master { handle, number, answer } => self.on_master_answer(handle, number, answer),
             Input::Coded { handle, number, config } => self.on_coded(handle, number, config),
             Input::StillCoded { handle, number, answer } => {
-                self.strips.on_answer((handle, number), answer, &mut self.cx)
+                self.strips.on_answer(handle, number, answer, &mut self.cx)
             }
             Input::OverwritesReported { handle, is_done } => self.cx.on_overwrites_reported(handle, is_done),
             Input::Registered { session, next_chunk } => self.on_registered(session, next_chunk),
@@ -223,8 +223,12 @@ impl Node {
                 }
                 Task::Corrupt(handle) => self.on_corrupt(handle),
                 Task::Scrubbed(read) => self.upkeep.scrub.on_read(read, chunks, cx),
-                Task::RangeRead(request, read) => strips.on_read(request, read, chunks, cx),
-                Task::ReadBack(request, read) => strips.on_read_back(request, read, chunks, cx),
+                Task::RangeRead { number, position, result } => {
+                    strips.on_read(number, position, result, chunks, cx)
+                }
+                Task::ReadBack { handle, number, result } => {
+                    strips.on_read_back(handle, number, result, chunks, cx)
+                }
                 Task::MoveRead(index, result) => self.upkeep.mover.on_read(index, result, cx),
                 Task::PagesLoaded(request) => match chunks.open(request.handle()) {
                     Some(mut replica) => replica.on_pages_loaded(*request, cx),
@@ -320,11 +324,11 @@ impl Node {
             }
             OnDurable::Built(handle, epoch, blocks) => {
                 self.cx.store.free(blocks);
-                self.strips.on_installed((handle, epoch), &mut self.chunks, &mut self.cx);
+                self.strips.on_installed(handle, epoch, &mut self.chunks, &mut self.cx);
             }
             OnDurable::Forked { of, epoch, to } => {
                 let target = self.chunks.fork_target(to, &self.cx);
-                self.with_replica(of, |r, cx| r.on_fork_durable(epoch, (to, target), cx));
+                self.with_replica(of, |r, cx| r.on_fork_durable(epoch, to, target, cx));
             }
             OnDurable::Removal(order) => self.on_removal_durable(order),
             OnDurable::Write(handle, point) => {

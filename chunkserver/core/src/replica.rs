@@ -19,6 +19,7 @@ pub(crate) mod secondary;
 
 pub(crate) use changes::{Changes, Replicas};
 pub(crate) use chunk::{Chunk, ChunkMut};
+pub(crate) use fetch::FetchedFragment;
 pub(crate) use fork::ForkTarget;
 pub(crate) use primary::{Primary, remembered_answer};
 

@@ -27,7 +27,7 @@ use common::{ChunkHandle, Code, Epoch, Refusal, StoreId};
 use conversion::{Conversion, Lead};
 use gather::{GatherFor, Gathers, Sources, StripRange, own_strip};
 use memberships::{Memberships, own_member_strip};
-use reads::ClientReads;
+use reads::{ClientReads, ReadRequest};
 use reports::Reports;
 use std::collections::{BTreeMap, VecDeque};
 use std::num::NonZeroU32;
@@ -86,7 +86,9 @@ impl Strips {
     /// Runs a handler for the conversion and the build of a chunk, as far as there are any.
     fn with_job(
         &mut self,
-        (handle, chunks, cx): (ChunkHandle, &mut Chunks, &mut Context),
+        handle: ChunkHandle,
+        chunks: &mut Chunks,
+        cx: &mut Context,
         handler: impl FnOnce(Option<&mut Conversion>, Option<&mut Build>, &mut Env),
     ) {
         let Strips { conversions, builds, gathers, reports, to_itself, .. } = self;
@@ -113,14 +115,14 @@ impl Strips {
             }
             GatherFor::Peer(to, nonce) => {
                 let read = ended.result.map(|parts| parts.wanted(range));
-                send_range((to, nonce, range.strip), read, cx)
+                send_range(to, nonce, range.strip, read, cx)
             }
-            GatherFor::Label => self.with_job((handle, chunks, cx), |conversion, _, env| {
+            GatherFor::Label => self.with_job(handle, chunks, cx, |conversion, _, env| {
                 if let Some(conversion) = conversion {
                     conversion.on_gathered(ended, env);
                 }
             }),
-            GatherFor::Build => self.with_job((handle, chunks, cx), |_, build, env| {
+            GatherFor::Build => self.with_job(handle, chunks, cx, |_, build, env| {
                 if let Some(build) = build {
                     build.on_gathered(ended, env);
                 }
@@ -150,10 +152,12 @@ impl Strips {
                 cx.refuse(&request, Code::StaleEpoch)
             }
             ClientChunk::Read { offset, len, .. } => {
-                self.reads.begin((request.reply_to, offset, len), config, &mut self.gathers, chunks, cx)
+                let read = ReadRequest { reply_to: request.reply_to, offset, len };
+                self.reads.begin(read, config, &mut self.gathers, chunks, cx)
             }
             ClientChunk::ReadStrip { offset, len, .. } => {
-                self.reads.begin_own((request.reply_to, offset, len), config, &mut self.gathers, chunks, cx)
+                let read = ReadRequest { reply_to: request.reply_to, offset, len };
+                self.reads.begin_own(read, config, &mut self.gathers, chunks, cx)
             }
             _ => self.memberships.answer(&config.clone(), request, chunks, cx),
         }
@@ -166,11 +170,12 @@ impl Strips {
 
     pub fn on_answer(
         &mut self,
-        query: (ChunkHandle, NonZeroU32),
+        handle: ChunkHandle,
+        number: NonZeroU32,
         answer: Result<CodedConfig, Refusal>,
         cx: &mut Context,
     ) {
-        self.memberships.on_answer(query, answer, cx);
+        self.memberships.on_answer(handle, number, answer, cx);
     }
 
     /// The masters remove a strip or replica from this store.
@@ -193,8 +198,8 @@ impl Strips {
     /// longer listed.
     pub fn on_jobs(&mut self, parts: Vec<JobPart>, chunks: &mut Chunks, cx: &mut Context) {
         self.reports.forget_old(cx.now);
-        let (mut conversions, mut builds) =
-            (std::mem::take(&mut self.conversions), std::mem::take(&mut self.builds));
+        let mut conversions = std::mem::take(&mut self.conversions);
+        let mut builds = std::mem::take(&mut self.builds);
         for JobPart { handle, epoch, role } in parts {
             let (code, lead) = match role {
                 JobRole::Convert { code, witness, are_built } => (code, Some(Lead { witness, are_built })),
@@ -203,16 +208,15 @@ impl Strips {
                     let built = position.map_or(handle, |position| handle.strip(position.into()));
                     let known =
                         builds.extract_if(handle..=handle, |_, build| build.id() == (built, epoch)).next();
-                    let new = || {
-                        Some(Build::new(config_of((built, epoch), stores, &source)?, source, is_urgent, cx))
-                    };
+                    let new =
+                        || Some(Build::new(config_of(built, epoch, stores, &source)?, source, is_urgent, cx));
                     self.builds.extend(known.or_else(|| Some((handle, new()?))));
                     continue;
                 }
                 JobRole::TakeOver => {
-                    self.with_job((handle, chunks, cx), |_, _, env| {
+                    self.with_job(handle, chunks, cx, |_, _, env| {
                         if take_over(handle, epoch, env) {
-                            env.reports.job((handle, epoch), JobReport::TakenOver, env.cx);
+                            env.reports.job(handle, epoch, JobReport::TakenOver, env.cx);
                         }
                     });
                     continue;
@@ -231,7 +235,7 @@ impl Strips {
 
     /// Continues this store's parts in the job of a chunk.
     pub fn on_job_timer(&mut self, handle: ChunkHandle, chunks: &mut Chunks, cx: &mut Context) {
-        self.with_job((handle, chunks, cx), |conversion, build, env| {
+        self.with_job(handle, chunks, cx, |conversion, build, env| {
             conversion.into_iter().for_each(|conversion| conversion.advance(env));
             build.into_iter().for_each(|build| build.advance(env));
         });
@@ -247,12 +251,13 @@ impl Strips {
     /// Passes a fragment that was read back for verification to its build.
     pub fn on_read_back(
         &mut self,
-        (handle, number): (ChunkHandle, u64),
+        handle: ChunkHandle,
+        number: u64,
         read: ReadResult,
         chunks: &mut Chunks,
         cx: &mut Context,
     ) {
-        self.with_job((handle, chunks, cx), |_, build, env| {
+        self.with_job(handle, chunks, cx, |_, build, env| {
             if let Some(build) = build {
                 build.on_read_back(number, read, env);
             }
@@ -260,9 +265,9 @@ impl Strips {
     }
 
     /// The record of a new strip or replica is durable.
-    pub fn on_installed(&mut self, id: (ChunkHandle, Epoch), chunks: &mut Chunks, cx: &mut Context) {
-        self.with_job((id.0.chunk(), chunks, cx), |_, build, env| {
-            build.into_iter().for_each(|build| build.on_installed(id, env));
+    pub fn on_installed(&mut self, handle: ChunkHandle, epoch: Epoch, chunks: &mut Chunks, cx: &mut Context) {
+        self.with_job(handle.chunk(), chunks, cx, |_, build, env| {
+            build.into_iter().for_each(|build| build.on_installed(handle, epoch, env));
         });
     }
 
@@ -297,17 +302,19 @@ impl Strips {
                         let range = StripRange { code: own.code, strip, label, offset, len };
                         self.gathers.begin(range, sources, GatherFor::Peer(from, nonce), chunks, cx);
                     }
-                    None => send_range((from, nonce, strip), Err(Code::NoSuchChunk), cx),
+                    None => send_range(from, nonce, strip, Err(Code::NoSuchChunk), cx),
                 }
             }
             StripMessage::Data { nonce, position, piece } => self.gathers.on_data(
-                (from, nonce, position.into()),
+                from,
+                nonce,
+                position.into(),
                 piece.map(|piece| (piece, data)),
                 chunks,
                 cx,
             ),
             StripMessage::AskLabel { handle, label } => {
-                self.with_job((handle, chunks, cx), |conversion, _, env| {
+                self.with_job(handle, chunks, cx, |conversion, _, env| {
                     let converting =
                         conversion.and_then(|conversion| conversion.label()).filter(|own| own.epoch == label);
                     let of_replica = converting.zip(env.chunks.get(handle).map(|replica| &*replica.state));
@@ -321,7 +328,7 @@ impl Strips {
                 })
             }
             StripMessage::Label { handle, label, .. } => {
-                self.with_job((handle, chunks, cx), |conversion, build, env| {
+                self.with_job(handle, chunks, cx, |conversion, build, env| {
                     conversion.into_iter().for_each(|conversion| conversion.on_label(from, &label, env));
                     if let (Some(build), Ok(answers)) =
                         (build, common::wire::from_slice::<Vec<Answers>>(&data))
@@ -336,7 +343,8 @@ impl Strips {
     /// Passes the result of a local read to the gather with this number.
     pub fn on_read(
         &mut self,
-        (number, position): (u64, usize),
+        number: u64,
+        position: usize,
         read: ReadResult,
         chunks: &Chunks,
         cx: &mut Context,
@@ -357,7 +365,8 @@ impl Strips {
 
 /// The configuration with which a strip or replica is stored. `None` if the masters' instruction is invalid.
 fn config_of(
-    (handle, epoch): (ChunkHandle, Epoch),
+    handle: ChunkHandle,
+    epoch: Epoch,
     members: Vec<StoreId>,
     source: &BuildSource,
 ) -> Option<ChunkConfig> {
@@ -371,7 +380,9 @@ fn config_of(
 
 /// Answers another store's request for a range of a strip.
 fn send_range(
-    (to, nonce, strip): (StoreId, u64, ChunkHandle),
+    to: StoreId,
+    nonce: u64,
+    strip: ChunkHandle,
     read: Result<(Piece, Bytes), Code>,
     cx: &mut Context,
 ) {

@@ -15,7 +15,8 @@ use std::time::{Duration, Instant};
 const LIMIT: Duration = Duration::from_secs(5);
 /// First and longest pause before another attempt. The masters accept the request only when all of them run a
 /// new enough build.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(60));
+const RETRY_PAUSE_MIN: Duration = Duration::from_millis(500);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// Maximum retry interval for the report of a label. It is short, since policies cannot use the store without
 /// its label.
@@ -26,7 +27,7 @@ const LABEL_PAUSE_MAX: Duration = Duration::from_secs(5);
 pub async fn tell(masters: &Masters, meta: &Meta, dir: &Path) {
     let Ok(uuid) = u128::from_str_radix(&meta.uuid, 16) else { return };
     let request = StoreRequest::Details { uuid, incarnation: meta.incarnation, details: of(dir) };
-    let mut pause = PAUSE.0;
+    let mut pause = RETRY_PAUSE_MIN;
     loop {
         let knows = rules(masters, Instant::now() + LIMIT)
             .await
@@ -35,14 +36,16 @@ pub async fn tell(masters: &Masters, meta: &Meta, dir: &Path) {
             return;
         }
         tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(PAUSE.1);
+        pause = (pause * 2).min(RETRY_PAUSE_MAX);
     }
 }
 
 /// Reports the store's label, with retries. An empty label is not sent to masters whose version has no
 /// labels.
 pub async fn tell_label(masters: &Masters, store: StoreId, label: String) -> Infallible {
-    let (has_label, request, mut pause) = (!label.is_empty(), StoreRequest::Label { store, label }, PAUSE.0);
+    let has_label = !label.is_empty();
+    let request = StoreRequest::Label { store, label };
+    let mut pause = RETRY_PAUSE_MIN;
     loop {
         let is_done = match rules(masters, Instant::now() + LIMIT).await {
             Some(rules) if rules.has(Feature::Tiers) => {

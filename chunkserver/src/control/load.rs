@@ -25,7 +25,8 @@ const UNKNOWN_PAUSE: Duration = Duration::from_secs(60);
 pub async fn report(
     server: &Server,
     index: usize,
-    (store, session): (StoreId, SessionId),
+    store: StoreId,
+    session: SessionId,
     takes_late_fields: &AtomicBool,
 ) -> Infallible {
     let mut pause = EVERY;

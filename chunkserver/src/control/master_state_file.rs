@@ -112,7 +112,8 @@ impl MasterStateFile {
         &mut self,
         masters: &Masters,
         store: StoreId,
-        (session, next_chunk): (SessionId, ChunkHandle),
+        session: SessionId,
+        next_chunk: ChunkHandle,
     ) -> bool {
         let known = self.newest;
         if self.accept_numbers(session, next_chunk) {

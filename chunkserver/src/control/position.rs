@@ -79,8 +79,8 @@ impl PositionReports {
     }
 
     /// Reports the position whenever it has changed, as long as the store has this lease.
-    pub async fn follow(&mut self, masters: &Masters, lease: (StoreId, SessionId)) -> Infallible {
-        self.lease = Some(lease);
+    pub async fn follow(&mut self, masters: &Masters, store: StoreId, session: SessionId) -> Infallible {
+        self.lease = Some((store, session));
         loop {
             let next = tokio::time::sleep(Duration::from_millis(POSITION_EVERY_MS));
             if self.report(masters).await && std::mem::take(&mut self.accepts_loss) {
@@ -103,10 +103,10 @@ impl PositionReports {
 
     /// Reports the log position if it has changed. Returns whether the masters have recorded it.
     async fn report(&mut self, masters: &Masters) -> bool {
-        let Some(lease) = self.lease else { return false };
+        let Some((store, session)) = self.lease else { return false };
         let Some(report) = probe_through(&self.to).await else { return false };
         let position = report.stats.log_position;
-        let Some(request) = self.recorded.report(lease, position) else { return true };
+        let Some(request) = self.recorded.report(store, session, position) else { return true };
         ask(masters, &request, ASK_LIMIT).await.is_ok_and(|reply| self.recorded.on_reply(position, &reply))
     }
 }

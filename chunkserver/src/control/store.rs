@@ -64,7 +64,7 @@ pub async fn store(
     let session = async {
         let from = std::mem::replace(&mut shard.from, mpsc::unbounded_channel().1);
         let answering = answer_shard(&server.masters, shard.to.clone(), from, to_renew, &shared);
-        let keeping = keep_session(server, &mut shard, (&mut newest, &mut positions), news, &shared);
+        let keeping = keep_session(server, &mut shard, &mut newest, &mut positions, news, &shared);
         tokio::select! {
             done = keeping => done,
             _ = answering => match shared.failed.lock().take() {
@@ -152,7 +152,8 @@ async fn answer_shard(
 async fn keep_session(
     server: &Server,
     shard: &mut ShardHandle,
-    (newest, positions): (&mut MasterStateFile, &mut PositionReports),
+    newest: &mut MasterStateFile,
+    positions: &mut PositionReports,
     mut news: mpsc::UnboundedReceiver<LeaseNews>,
     Shared { current, failed, early }: &Shared,
 ) -> anyhow::Result<()> {
@@ -211,7 +212,7 @@ async fn keep_session(
             Next::GiveUp(refusal) => anyhow::bail!("the masters refuse this store: {refusal}"),
         };
         let generation = session.generation();
-        if !newest.accept_lease(masters, store, (session, next_chunk)).await {
+        if !newest.accept_lease(masters, store, session, next_chunk).await {
             // End the lease that these masters have just given, so that they do not rely on the store.
             let _ = ask(masters, &StoreRequest::OutOfService { store, session }, BEAT_LIMIT).await;
             tokio::time::sleep(REFUSED_PAUSE).await;
@@ -232,13 +233,21 @@ async fn keep_session(
             let (dir, board) = (shard.path.clone(), shard.validity_table.clone());
             let (asked, meta, path) = (server.masters.clone(), shard.meta.clone(), shard.path.clone());
             local.spawn(async move { details::tell(&asked, &meta, &path).await });
-            let (access, conns_max) =
-                ((shard.ticket, server.own.to_others.clone()), server.files.local_conns);
-            local.spawn(direct_read::serve(masters.cluster(), store, dir, board, access, conns_max));
+            let credentials = server.own.to_others.clone();
+            let conns_max = server.files.local_conns;
+            local.spawn(direct_read::serve(
+                masters.cluster(),
+                store,
+                dir,
+                board,
+                shard.ticket,
+                credentials,
+                conns_max,
+            ));
         }
         // Other masters may answer in the next lease, for example after a restore.
         let takes_late_fields = &AtomicBool::new(true);
-        let reports = load::report(server, shard.index, (store, session), takes_late_fields);
+        let reports = load::report(server, shard.index, store, session, takes_late_fields);
         let label = config.labels.get(&config.data[shard.index]).cloned().unwrap_or_default();
         let lease = Lease {
             server,
@@ -255,7 +264,7 @@ async fn keep_session(
             ended = lease.renew() => ended?,
             never = reports => match never {},
             never = details::tell_label(&server.masters, store, label) => match never {},
-            never = positions.follow(&server.masters, (store, session)) => match never {},
+            never = positions.follow(&server.masters, store, session) => match never {},
         }
         server.monitor.on_lapsed(shard.index);
         tracing::warn!(%store, %session, "the lease has expired; registering again");
@@ -308,7 +317,7 @@ async fn report_chunks(
         let (answer, told) = oneshot::channel();
         let stores = shard.meta.stores.iter().copied().map(StoreId).collect();
         let cluster = RememberedCluster { generation: shard.meta.generation, stores };
-        let _ = shard.to.send(ToShard::ListChunks((uuid, cluster), from, answer));
+        let _ = shard.to.send(ToShard::ListChunks { uuid, cluster, after: from, answer });
         let request = told.await.context("the shard has ended")?;
         after = match ask(&server.sessions, &request, BEAT_LIMIT).await {
             Ok(StoreReply::RequestChunks { after }) => after,

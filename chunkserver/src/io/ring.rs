@@ -77,7 +77,8 @@ pub async fn sync<F: AsRawFd + 'static>(file: Rc<F>) -> io::Result<()> {
 pub async fn recv<F: AsRawFd + 'static>(
     sock: Rc<F>,
     mut buf: AlignedBuf,
-    (from, to): (usize, usize),
+    from: usize,
+    to: usize,
     flags: i32,
 ) -> (io::Result<usize>, AlignedBuf) {
     assert!(from < to && to <= buf.len());

@@ -71,14 +71,15 @@ impl Io {
     async fn recv(
         &self,
         buf: AlignedBuf,
-        range: (usize, usize),
+        from: usize,
+        to: usize,
         all: bool,
     ) -> (io::Result<usize>, AlignedBuf) {
         match self {
             Io::Ring(stream) => {
-                ring::recv(stream.clone(), buf, range, if all { libc::MSG_WAITALL } else { 0 }).await
+                ring::recv(stream.clone(), buf, from, to, if all { libc::MSG_WAITALL } else { 0 }).await
             }
-            Io::Tokio(stream) => recv_tokio(stream, buf, range, all).await,
+            Io::Tokio(stream) => recv_tokio(stream, buf, from, to, all).await,
         }
     }
 
@@ -88,7 +89,7 @@ impl Io {
         let got = match self {
             Io::Ring(stream) => {
                 let got;
-                (got, buf) = ring::recv(stream.clone(), buf, (0, 1), libc::MSG_PEEK).await;
+                (got, buf) = ring::recv(stream.clone(), buf, 0, 1, libc::MSG_PEEK).await;
                 got?
             }
             Io::Tokio(stream) => stream.peek(&mut buf[..1]).await?,
@@ -235,7 +236,7 @@ impl Sock {
     }
 
     async fn receive_handshake(&self, received: &mut Vec<u8>) -> io::Result<()> {
-        let (got, buf) = self.io.recv(AlignedBuf::new(HANDSHAKE_READ), (0, HANDSHAKE_READ), false).await;
+        let (got, buf) = self.io.recv(AlignedBuf::new(HANDSHAKE_READ), 0, HANDSHAKE_READ, false).await;
         match got? {
             0 => Err(io::ErrorKind::UnexpectedEof.into()),
             _ if received.len() > HANDSHAKE_BYTES_MAX => Err(io::ErrorKind::InvalidData.into()),
@@ -298,13 +299,14 @@ impl Sock {
     pub async fn recv(
         &self,
         mut buf: AlignedBuf,
-        (from, to): (usize, usize),
+        from: usize,
+        to: usize,
         all: bool,
     ) -> (io::Result<usize>, AlignedBuf) {
         let mut at = from;
         loop {
             match self.sealed(|sealed| sealed.open(&mut buf[at..to])) {
-                None => return self.io.recv(buf, (from, to), all).await,
+                None => return self.io.recv(buf, from, to, all).await,
                 Some(Ok(bytes)) => at += bytes,
                 Some(Err(error)) => return (Err(io::Error::other(error)), buf),
             }
@@ -321,10 +323,10 @@ impl Sock {
 
     /// Receives ciphertext. `missing` is the number of plaintext bytes that the caller still needs.
     async fn receive(&self, missing: usize, all: bool) -> io::Result<usize> {
-        let Some(Space { buf, range, all }) = self.sealed(|sealed| sealed.space(missing, all)) else {
+        let Some(Space { buf, from, to, all }) = self.sealed(|sealed| sealed.space(missing, all)) else {
             return Ok(0);
         };
-        let (got, buf) = self.io.recv(buf, range, all).await;
+        let (got, buf) = self.io.recv(buf, from, to, all).await;
         self.sealed(|sealed| sealed.received(buf, *got.as_ref().unwrap_or(&0)));
         got
     }
@@ -383,7 +385,8 @@ fn has_hung_up(socket: &Socket) -> bool {
 async fn recv_tokio(
     stream: &tokio::net::TcpStream,
     mut buf: AlignedBuf,
-    (from, to): (usize, usize),
+    from: usize,
+    to: usize,
     all: bool,
 ) -> (io::Result<usize>, AlignedBuf) {
     let mut at = from;

@@ -29,8 +29,9 @@ pub struct Sealed {
 /// Where to receive more data.
 pub struct Space {
     pub buf: AlignedBuf,
-    pub range: (usize, usize),
-    /// Whether to wait until all of this range is filled.
+    pub from: usize,
+    pub to: usize,
+    /// Whether to wait until all of `buf[from..to]` is filled.
     pub all: bool,
 }
 
@@ -92,7 +93,7 @@ impl Sealed {
         let follows = missing.saturating_sub(held).min(buf.len() - held);
         let all = all && follows > 0;
         let end = if all { held + follows } else { buf.len() };
-        Space { buf, range: (held, end), all }
+        Space { buf, from: held, to: end, all }
     }
 
     /// Takes the buffer back, into which this many bytes were received.

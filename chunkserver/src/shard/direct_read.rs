@@ -65,7 +65,8 @@ pub async fn serve(
     store: StoreId,
     dir: PathBuf,
     board: Arc<ValidityTable>,
-    (ticket, credentials): (FileTicket, Credentials),
+    ticket: FileTicket,
+    credentials: Credentials,
     conns_max: usize,
 ) {
     let listener = match listen(cluster, store) {
@@ -93,7 +94,7 @@ pub async fn serve(
         let Ok(place) = room.clone().try_acquire_owned() else { continue };
         let (dir, board, credentials) = (dir.clone(), board.clone(), credentials.clone());
         conns.spawn(async move {
-            if let Err(error) = answer(stream, &dir, &board, (&ticket, &credentials)).await {
+            if let Err(error) = answer(stream, &dir, &board, &ticket, &credentials).await {
                 tracing::debug!(%error, %store, "a local read request failed");
             }
             drop(place);
@@ -113,7 +114,8 @@ async fn answer(
     mut stream: UnixStream,
     dir: &Path,
     validity_table: &ValidityTable,
-    (ticket, credentials): (&FileTicket, &Credentials),
+    ticket: &FileTicket,
+    credentials: &Credentials,
 ) -> io::Result<()> {
     common_net::local_socket::check_user(&stream)?;
     let asked = receive(&mut stream, ticket, credentials);
@@ -175,9 +177,7 @@ mod tests {
         ours.write_all(request).await.unwrap();
         let credentials = credentials.clone();
         let served =
-            tokio::spawn(
-                async move { answer(theirs, Path::new("/"), &table, (&ticket, &credentials)).await },
-            );
+            tokio::spawn(async move { answer(theirs, Path::new("/"), &table, &ticket, &credentials).await });
         let mut got = vec![0; 2 * TICKET_ANSWER_BYTES];
         let len = ours.read(&mut got).await.unwrap_or(0);
         got.truncate(len);

@@ -13,7 +13,8 @@ const SMALL_READ: usize = 28 * 1024;
 const LARGE_READ: usize = 4096;
 /// Size of a connection's receive buffer in bytes: at first, and once more has arrived than fits. There can
 /// be thousands of connections, and most are idle.
-const BUFFER: (usize, usize) = (2 * LARGE_READ, SMALL_READ + LARGE_READ);
+const BUFFER_BYTES_MIN: usize = 2 * LARGE_READ;
+const BUFFER_BYTES_MAX: usize = SMALL_READ + LARGE_READ;
 /// Payloads with more bytes than this are received into a buffer of their own.
 const LARGE_PAYLOAD: usize = 16 * 1024;
 const _: () = assert!(LARGE_PAYLOAD <= SMALL_READ);
@@ -39,7 +40,14 @@ pub struct Reader {
 
 impl Reader {
     pub fn new(sock: Sock) -> Reader {
-        Reader { sock, buf: AlignedBuf::new(BUFFER.0), from: 0, to: 0, read: LARGE_READ, filled: false }
+        Reader {
+            sock,
+            buf: AlignedBuf::new(BUFFER_BYTES_MIN),
+            from: 0,
+            to: 0,
+            read: LARGE_READ,
+            filled: false,
+        }
     }
 
     /// The next frame, or `Ok(None)` if the connection has ended.
@@ -88,7 +96,7 @@ impl Reader {
                 (self.from, self.to) = (0, 0);
                 self.sock.wait().await;
             }
-            let more = if self.filled || n > BUFFER.0 { BUFFER.1 } else { BUFFER.0 };
+            let more = if self.filled || n > BUFFER_BYTES_MIN { BUFFER_BYTES_MAX } else { BUFFER_BYTES_MIN };
             if more > self.buf.len() {
                 let old = std::mem::replace(&mut self.buf, AlignedBuf::new(more));
                 self.buf[..self.to - self.from].copy_from_slice(&old[self.from..self.to]);
@@ -98,7 +106,7 @@ impl Reader {
             (self.from, self.to) = (0, self.to - self.from);
             let end = (self.to + self.read.max(n)).min(self.buf.len());
             let buf = std::mem::replace(&mut self.buf, AlignedBuf::none());
-            let (got, buf) = self.sock.recv(buf, (self.to, end), false).await;
+            let (got, buf) = self.sock.recv(buf, self.to, end, false).await;
             self.buf = buf;
             match got {
                 Ok(n) if n > 0 => {
@@ -144,7 +152,7 @@ impl Reader {
         let mut at = here;
         while at < len {
             let got;
-            (got, payload) = self.sock.recv(payload, (at, len), true).await;
+            (got, payload) = self.sock.recv(payload, at, len, true).await;
             match got {
                 Ok(n) if n > 0 => at += n,
                 _ => return None,

@@ -1,12 +1,11 @@
 //! The chain along which a client pushes the data of a large write: each store stages a fragment, forwards it to the next
 //! one, and confirms it when the rest of the chain has it, too. No chunk is involved until the `Write` arrives.
 
-use crate::context::{Context, Upstream, piece_len};
+use crate::context::{Context, PushedFragment, Upstream, piece_len};
 use crate::store::OnWritten;
 use bytes::Bytes;
 use common::erasure::STRIPS_MAX;
 use common::limits::{REPLICATION_MAX, WRITE_BYTES_MAX};
-use common::wire::Piece;
 use common::wire::chunk_chunk::Peer;
 use common::wire::client_chunk::ClientChunkReply;
 use common::{ChunkHandle, Code, Refusal, RequestId, StoreId};
@@ -14,14 +13,8 @@ use common::{ChunkHandle, Code, Refusal, RequestId, StoreId};
 impl Context {
     /// A fragment arrives from a client or from the previous store of the chain. Writes it into free blocks,
     /// and forwards it at once, without waiting for the disk.
-    pub fn push(
-        &mut self,
-        (request, handle): (RequestId, ChunkHandle),
-        (index, total): (u16, u32),
-        chain: &[StoreId],
-        (piece, data): (Piece, Bytes),
-        upstream: Upstream,
-    ) {
+    pub fn push(&mut self, fragment: PushedFragment, data: Bytes, upstream: Upstream) {
+        let PushedFragment { request, handle, index, total, ref chain, ref piece } = fragment;
         if (REPLICATION_MAX as usize..STRIPS_MAX).contains(&chain.len()) {
             // A chain this long lists the stores of an erasure-coded chunk. After this refusal, the client
             // sends the data to the primary alone.
@@ -46,8 +39,7 @@ impl Context {
             if self.staged.is_full(data.len()) {
                 return self.notify_upstream(request, index, upstream, Some(Code::Busy));
             }
-            let store = &mut self.store;
-            match self.staged.add(self.now, request, (index, total), piece.clone(), (next, upstream), store) {
+            match self.staged.add(self.now, &fragment, upstream, &mut self.store) {
                 Ok(blocks) => {
                     let ticket = OnWritten::Staged(request, index);
                     self.store.write_piece(blocks, data.clone(), ticket, &mut self.out);
@@ -57,6 +49,7 @@ impl Context {
         }
         if let Some(to) = next {
             let chain = chain[1..].to_vec();
+            let piece = fragment.piece;
             self.send_data(to, Peer::Forward { request, handle, index, total, chain, piece }, vec![data]);
         }
         self.confirm_piece(request, index);

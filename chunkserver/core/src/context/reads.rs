@@ -11,8 +11,13 @@ use common::wire::client_chunk::ClientChunkReply;
 use common::{ChunkHandle, Code, Epoch, Refusal, StoreId, Time};
 use std::collections::BTreeMap;
 
-/// The other store of a copy, the copy, and the number of the request.
-pub(crate) type CopyRequestId = (StoreId, CopyId, u64);
+/// Identifies a request between the source and the receiver of a copy.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CopyRequestId {
+    pub peer: StoreId,
+    pub copy: CopyId,
+    pub nonce: u64,
+}
 
 /// The purpose of a read. It decides what happens with the data.
 #[derive(Clone, Debug)]
@@ -59,8 +64,8 @@ impl Context {
         }
         match reader {
             ReadFor::Scrub => self.defer(Task::Scrubbed(result)),
-            ReadFor::Gather { number, position } => self.defer(Task::RangeRead((number, position), result)),
-            ReadFor::Built { handle, number } => self.defer(Task::ReadBack((handle, number), result)),
+            ReadFor::Gather { number, position } => self.defer(Task::RangeRead { number, position, result }),
+            ReadFor::Built { handle, number } => self.defer(Task::ReadBack { handle, number, result }),
             ReadFor::Move(index) => self.defer(Task::MoveRead(index, result)),
             ReadFor::Locate(request) => self.defer(Task::PagesLoaded(request)),
             ReadFor::Client { to: ReplyTo(conn, request), began, len } => {
@@ -74,7 +79,7 @@ impl Context {
                 };
                 self.out.push(Output::Reply { conn, request, msg, data });
             }
-            ReadFor::Copy { request: (to, copy, nonce), at, committed, length } => {
+            ReadFor::Copy { request: CopyRequestId { peer: to, copy, nonce }, at, committed, length } => {
                 match result.map(one_piece) {
                     Ok((piece, data)) => {
                         let msg = Peer::CopyData { copy, nonce, piece: Some((at, piece)), committed, length };

@@ -19,7 +19,18 @@ pub enum Upstream {
     Store(StoreId),
 }
 
-/// A staged fragment.
+/// The header of a fragment that travels along a chain of stores.
+pub struct PushedFragment {
+    pub request: RequestId,
+    pub handle: ChunkHandle,
+    pub index: u16,
+    /// Length of the whole write in bytes.
+    pub total: u32,
+    /// The stores that follow this one in the chain.
+    pub chain: Vec<StoreId>,
+    pub piece: Piece,
+}
+
 #[derive(Clone, Debug)]
 pub struct StagedPiece {
     piece: Piece,
@@ -87,12 +98,13 @@ impl StagedPieces {
     pub fn add(
         &mut self,
         now: Time,
-        request: RequestId,
-        (index, total): (u16, u32),
-        piece: Piece,
-        (awaits, upstream): (Option<StoreId>, Upstream),
+        fragment: &PushedFragment,
+        upstream: Upstream,
         store: &mut Store,
     ) -> Result<Blocks, Code> {
+        let PushedFragment { request, index, total, .. } = *fragment;
+        let piece = fragment.piece.clone();
+        let awaits = fragment.chain.first().copied();
         let known = self.writes.contains_key(&request);
         if !known {
             let together = store.take_together(total);

@@ -32,7 +32,7 @@ pub(crate) enum Task {
     /// The checksums for this `Locate` are in memory.
     PagesLoaded(Box<ClientRequest>),
     /// A local read for a gather is complete (`strips/gather.rs`).
-    RangeRead((u64, usize), ReadResult),
+    RangeRead { number: u64, position: usize, result: ReadResult },
     /// A fragment of a new strip or replica has been read back for verification.
-    ReadBack((ChunkHandle, u64), ReadResult),
+    ReadBack { handle: ChunkHandle, number: u64, result: ReadResult },
 }

@@ -35,6 +35,23 @@ const ROUNDS_MAX: u32 = 8;
 /// An old copy with more extents than this is not used, because one log record must hold the new copy.
 const BASE_EXTENTS_MAX: usize = 4096;
 
+/// The primary's reply to a request for data.
+pub(crate) struct CopyData {
+    /// The offset and checksums of `data`. `None` ends a round.
+    pub piece: Option<(u32, Piece)>,
+    pub data: Bytes,
+    pub committed: LogPoint,
+    pub length: u32,
+}
+
+/// Copied data that is being written to disk, with the primary's commit point when it was read.
+#[derive(Clone, Debug)]
+struct PendingWrite {
+    offset: u32,
+    run: Run,
+    committed: LogPoint,
+}
+
 /// A chunk that is being copied to this store.
 #[derive(Clone, Debug)]
 struct IncomingCopy {
@@ -44,9 +61,7 @@ struct IncomingCopy {
     /// The blocks that were allocated for the copy, and the data that was written to them.
     taken: Vec<Blocks>,
     runs: Vec<Run>,
-    /// The data that is being written to disk: its offset in the chunk, its place, and the last committed
-    /// record.
-    writing: Option<(u32, Run, LogPoint)>,
+    writing: Option<PendingWrite>,
     /// This round copies what was written after this record.
     since: Serial,
     /// The last committed record when the round began.
@@ -266,7 +281,7 @@ impl IncomingCopies {
             return forget_applies(handle, chunks, cx);
         }
         // Blocks that are being written to are freed when the write has ended (`on_written`).
-        let landing = incoming.writing.map(|(_, run, _)| blocks_of(&run));
+        let landing = incoming.writing.map(|write| blocks_of(&write.run));
         cx.store.free(incoming.taken.into_iter().filter(|b| Some(*b) != landing).collect());
     }
 
@@ -305,19 +320,14 @@ impl IncomingCopies {
     }
 
     /// The copy that waits for the response to this request.
-    fn awaiting(&mut self, (from, copy, nonce): CopyRequestId) -> Option<&mut IncomingCopy> {
-        self.get_mut(copy).filter(|incoming| incoming.state.config.primary == from && incoming.nonce == nonce)
+    fn awaiting(&mut self, request: CopyRequestId) -> Option<&mut IncomingCopy> {
+        let CopyRequestId { peer, copy, nonce } = request;
+        self.get_mut(copy).filter(|incoming| incoming.state.config.primary == peer && incoming.nonce == nonce)
     }
 
-    /// The primary sends data with its offset, or `None` at the end of a round.
-    pub fn on_data(
-        &mut self,
-        request: CopyRequestId,
-        (piece, data): (Option<(u32, Piece)>, Bytes),
-        (committed, length): (LogPoint, u32),
-        chunks: &Chunks,
-        cx: &mut Context,
-    ) {
+    /// Writes the primary's data to disk, or ends a round.
+    pub fn on_data(&mut self, request: CopyRequestId, reply: CopyData, chunks: &Chunks, cx: &mut Context) {
+        let CopyData { piece, data, committed, length } = reply;
         let wants_data =
             |incoming: &&mut IncomingCopy| incoming.writing.is_none() && incoming.answers.is_none();
         let Some(incoming) = self.awaiting(request).filter(wants_data) else { return };
@@ -343,7 +353,7 @@ impl IncomingCopies {
         };
         let run = Run { segment: blocks.segment, block: blocks.block, len: piece.len, crcs: piece.crcs };
         incoming.taken.push(blocks);
-        incoming.writing = Some((at, run, committed));
+        incoming.writing = Some(PendingWrite { offset: at, run, committed });
         incoming.round_bytes += piece.len as u64;
         cx.counters.copied_bytes += piece.len as u64;
         cx.store.write_piece(blocks, data, OnWritten::Copied(incoming.id, blocks), &mut cx.out);
@@ -354,14 +364,15 @@ impl IncomingCopies {
         // The copy may have ended and started again in the meantime, with the same id. So compare the blocks,
         // too.
         let landed =
-            |incoming: &mut IncomingCopy| incoming.writing.take_if(|(_, run, _)| blocks_of(run) == blocks);
-        let Some(((at, run, last), incoming)) = self.get_mut(copy).and_then(|i| Some((landed(i)?, i))) else {
+            |incoming: &mut IncomingCopy| incoming.writing.take_if(|write| blocks_of(&write.run) == blocks);
+        let Some((write, incoming)) = self.get_mut(copy).and_then(|i| Some((landed(i)?, i))) else {
             return cx.store.free(vec![blocks]);
         };
+        let PendingWrite { offset, run, committed } = write;
         cx.store.crcs.set(run.segment, run.block, &run.crcs);
         // Blocks that this replaces are freed when the copy is installed.
-        incoming.state.extents.put(at, &RecordPlace::Runs(vec![run.clone()]), last);
-        incoming.from = at + run.len;
+        incoming.state.extents.put(offset, &RecordPlace::Runs(vec![run.clone()]), committed);
+        incoming.from = offset + run.len;
         incoming.runs.push(run);
         incoming.request(chunks, cx);
     }
@@ -384,7 +395,7 @@ impl IncomingCopies {
             incoming.request(chunks, cx);
         } else if !incoming.install(answers, chunks, cx) {
             // The copy starts again when the masters repeat the instruction.
-            self.end(request.1.handle, chunks, cx);
+            self.end(request.copy.handle, chunks, cx);
         }
     }
 

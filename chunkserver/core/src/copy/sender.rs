@@ -2,7 +2,7 @@
 //! gives (`joining.rs`).
 
 use crate::chunks::Chunks;
-use crate::context::{Context, Timer};
+use crate::context::{Context, CopyRequestId, Timer};
 use crate::replica::primary::CopyRequest;
 use crate::replica::{ChunkMut, Primary};
 use common::limits::PIECE_BYTES_MAX;
@@ -17,7 +17,8 @@ pub(crate) struct OutgoingCopies(BTreeMap<ChunkHandle, (Time, CopyRequest)>);
 /// The chunk of a copy, if this store can send it now.
 pub(crate) fn open_source<'a>(
     chunks: &'a mut Chunks,
-    (to, copy): (StoreId, CopyId),
+    to: StoreId,
+    copy: CopyId,
     cx: &mut Context,
 ) -> Option<(&'a mut Primary, ChunkMut<'a>)> {
     if cx.tombstones.of(copy.handle) > copy.epoch {
@@ -38,8 +39,8 @@ impl OutgoingCopies {
         chunks: &mut Chunks,
         cx: &mut Context,
     ) {
-        let (to, copy, _) = request.id;
-        let source = cx.in_session().and_then(|_| open_source(chunks, (to, copy), cx));
+        let CopyRequestId { peer: to, copy, .. } = request.id;
+        let source = cx.in_session().and_then(|_| open_source(chunks, to, copy, cx));
         let Some((primary, chunk)) = source else { return };
         if is_last_round && !primary.pause_writes_for(&chunk, to, copy, cx) {
             // Some writes are not committed yet. The joining replica repeats its request.
@@ -52,7 +53,7 @@ impl OutgoingCopies {
             // Writes wait for the last round, so the copy rate does not delay it.
             _ if is_last_round => cx.now,
             // A retry keeps the time slot of the original request.
-            Some((at, queued)) if queued.id.1 == copy => at,
+            Some((at, queued)) if queued.id.copy == copy => at,
             _ => cx.copy_throttle.reserve(cx.now, PIECE_BYTES_MAX as u64),
         };
         if at > cx.now {
@@ -68,8 +69,8 @@ impl OutgoingCopies {
             return;
         };
         self.0.remove(&handle);
-        let (to, copy, _) = request.id;
-        if let Some((primary, chunk)) = cx.in_session().and_then(|_| open_source(chunks, (to, copy), cx)) {
+        let CopyRequestId { peer: to, copy, .. } = request.id;
+        if let Some((primary, chunk)) = cx.in_session().and_then(|_| open_source(chunks, to, copy, cx)) {
             primary.send_copy_data(&chunk, request, cx);
         }
     }

@@ -1,6 +1,6 @@
 //! Passes the requests of clients to their chunks.
 
-use crate::context::{ClientRequest, Upstream};
+use crate::context::{ClientRequest, PushedFragment, Upstream};
 use crate::io::QueryKind;
 use crate::node::Node;
 use crate::replica::{ForkTarget, Primary};
@@ -18,8 +18,8 @@ impl Node {
                 return cx.refuse(&request, Code::BadArgument);
             }
             ClientChunk::Push { request: id, handle, index, total, chain, piece } => {
-                let upstream = Upstream::Client(request.reply_to);
-                return cx.push((id, handle), (index, total), &chain, (piece, request.data), upstream);
+                let fragment = PushedFragment { request: id, handle, index, total, chain, piece };
+                return cx.push(fragment, request.data, Upstream::Client(request.reply_to));
             }
             ClientChunk::Fork { ref to, .. } => self.chunks.fork_target(to.handle, cx),
             _ => ForkTarget::default(),

@@ -105,7 +105,7 @@ impl Node {
         }
         cx.snapshot_taken(snapshot);
         if let Some((primary, mut chunk)) = replica.into_primary() {
-            primary.on_fork_reply(&mut chunk, (epoch, snapshot), to.zip(target), cx);
+            primary.on_fork_reply(&mut chunk, epoch, snapshot, to, target.unwrap_or_default(), cx);
             primary.continue_seal(&mut chunk, cx);
             primary.query_postponed_length(&mut chunk, cx);
         } else {

@@ -1,13 +1,14 @@
 //! Passes the messages of other stores to their chunks or copies, and notifies them when a connection breaks.
 
-use crate::context::Upstream;
+use crate::context::{CopyRequestId, PushedFragment, Upstream};
+use crate::copy::receiver::CopyData;
 use crate::copy::sender::open_source;
 use crate::io::QueryKind;
 use crate::node::Node;
-use crate::replica::Replica;
 use crate::replica::primary::CopyRequest;
 use crate::replica::primary::takeover::TailReport;
 use crate::replica::secondary::{Apply, QueuedApply};
+use crate::replica::{FetchedFragment, Replica};
 use crate::store::OnDurable;
 use crate::upkeep::Answer;
 use bytes::Bytes;
@@ -26,7 +27,8 @@ impl Node {
         let Node { chunks, cx, incoming, upkeep, .. } = self;
         match msg {
             Peer::Forward { request, handle, index, total, chain, piece } => {
-                cx.push((request, handle), (index, total), &chain, (piece, data), Upstream::Store(from))
+                let fragment = PushedFragment { request, handle, index, total, chain, piece };
+                cx.push(fragment, data, Upstream::Store(from))
             }
             Peer::PieceStaged { request, index, refused } => {
                 cx.on_piece_staged(from, request, index, refused)
@@ -73,22 +75,23 @@ impl Node {
                 self.with_primary(handle, |primary, chunk, cx| primary.on_adopted(chunk, from, epoch, cx))
             }
             Peer::Copy { copy, nonce, since, from: at, is_last_round } => {
-                let request = CopyRequest { id: (from, copy, nonce), since, from: at };
+                let request = CopyRequest { id: CopyRequestId { peer: from, copy, nonce }, since, from: at };
                 self.outgoing.on_request(request, is_last_round, chunks, cx)
             }
             Peer::CopyData { copy, nonce, piece, committed, length } => {
-                incoming.on_data((from, copy, nonce), (piece, data), (committed, length), chunks, cx)
+                let reply = CopyData { piece, data, committed, length };
+                incoming.on_data(CopyRequestId { peer: from, copy, nonce }, reply, chunks, cx)
             }
             Peer::CopyAnswers { copy, nonce, after } => {
-                if let Some((primary, chunk)) = open_source(chunks, (from, copy), cx) {
-                    primary.on_copy_answers(&chunk, (from, copy, nonce), after, cx);
+                if let Some((primary, chunk)) = open_source(chunks, from, copy, cx) {
+                    primary.on_copy_answers(&chunk, CopyRequestId { peer: from, copy, nonce }, after, cx);
                 }
             }
             Peer::CopiedAnswers { copy, nonce, answers, more } => {
-                incoming.on_answers((from, copy, nonce), answers, more, chunks, cx)
+                incoming.on_answers(CopyRequestId { peer: from, copy, nonce }, answers, more, chunks, cx)
             }
             Peer::Copied { copy, point } => {
-                if let Some((primary, mut chunk)) = open_source(chunks, (from, copy), cx) {
+                if let Some((primary, mut chunk)) = open_source(chunks, from, copy, cx) {
                     primary.on_copied(&mut chunk, from, copy, point, cx);
                 }
             }
@@ -96,16 +99,16 @@ impl Node {
             Peer::Fork { handle, epoch, point, config } => {
                 let target = chunks.fork_target(config.handle, cx);
                 match chunks.open(handle).filter(|replica| !replica.chunk.is_placeholder()) {
-                    Some(mut replica) => replica.on_fork((from, epoch), point, (config, target), cx),
+                    Some(mut replica) => replica.on_fork(from, epoch, point, config, target, cx),
                     // The first write creates a chunk on its replicas, and this chunk has had none. This refusal
                     // makes the primary ask for a new epoch, in which it creates the chunk on all replicas.
                     None => self.refuse_apply(from, handle, Code::NoSuchChunk),
                 }
             }
             Peer::Forked { handle, epoch, to } => {
-                let fork = (to, chunks.fork_target(to, cx));
+                let target = chunks.fork_target(to, cx);
                 self.with_primary(handle, |primary, chunk, cx| {
-                    primary.on_forked(chunk, (from, epoch), fork, cx)
+                    primary.on_forked(chunk, from, epoch, to, target, cx)
                 })
             }
             Peer::Strips(message) => self.strips.on_message(from, message, data, chunks, cx),
@@ -113,7 +116,8 @@ impl Node {
                 self.with_replica(handle, |r, cx| r.on_fetch(from, epoch, serial, index, cx))
             }
             Peer::Fetched { handle, epoch, op, index, piece } => {
-                self.with_replica(handle, |r, cx| r.on_fetched((from, epoch), (op, index), (piece, data), cx))
+                let fragment = FetchedFragment { op, index, piece, data };
+                self.with_replica(handle, |r, cx| r.on_fetched(from, epoch, fragment, cx))
             }
         }
     }

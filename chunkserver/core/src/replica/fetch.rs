@@ -38,6 +38,15 @@ pub(super) struct Fetch {
     retries: u32,
 }
 
+/// Another replica's reply to a fetch.
+pub(crate) struct FetchedFragment {
+    pub op: WriteOp,
+    pub index: u16,
+    /// The checksums of `data`. `None` if the other store could not read it.
+    pub piece: Option<Piece>,
+    pub data: Bytes,
+}
+
 impl Chunk {
     pub fn is_fetching(&self) -> bool {
         self.fetch.is_some()
@@ -97,7 +106,7 @@ impl ReplicaMut<'_> {
             return;
         }
         if let Some(primary) = self.primary {
-            primary.on_fetch(to, (serial, index), cx.now);
+            primary.on_fetch(to, serial, index, cx.now);
         }
         let Some(record) = chunk.state.tail_record(serial) else { return };
         let Some(len) = piece_len(record.op.len, index) else { return };
@@ -108,14 +117,9 @@ impl ReplicaMut<'_> {
         cx.read(chunk.handle(), parts, ReadFor::Fetch { to, epoch, op: record.op.clone(), index });
     }
 
-    /// A fragment of a record has arrived. It is `None` if the other store could not read it.
-    pub fn on_fetched(
-        &mut self,
-        (from, epoch): (StoreId, Epoch),
-        (op, index): (WriteOp, u16),
-        (piece, data): (Option<Piece>, Bytes),
-        cx: &mut Context,
-    ) {
+    /// Stores a fetched fragment, if it is the one that the fetch waits for.
+    pub fn on_fetched(&mut self, from: StoreId, epoch: Epoch, fragment: FetchedFragment, cx: &mut Context) {
+        let FetchedFragment { op, index, piece, data } = fragment;
         let chunk = &mut self.chunk;
         let (handle, is_current) = (chunk.handle(), chunk.epoch() == epoch);
         let Some(fetch) = chunk.fetch.as_mut().filter(|fetch| is_current && !fetch.writing) else { return };

@@ -44,9 +44,11 @@ impl ReplicaMut<'_> {
     /// The primary requests a fork of the chunk as of the write `point`.
     pub fn on_fork(
         &mut self,
-        (from, epoch): (StoreId, Epoch),
+        from: StoreId,
+        epoch: Epoch,
         point: LogPoint,
-        (config, target): (ChunkConfig, ForkTarget),
+        config: ChunkConfig,
+        target: ForkTarget,
         cx: &mut Context,
     ) {
         let (chunk, to) = (&mut self.chunk, config.handle);
@@ -64,22 +66,17 @@ impl ReplicaMut<'_> {
         if at_rest && config.sealed == Some(chunk.state.length as u64) {
             chunk.make_fork(config, target, cx);
             if Mutant::ForkEarly.on() {
-                self.on_fork_durable(epoch, (to, target), cx);
+                self.on_fork_durable(epoch, to, target, cx);
             }
         }
     }
 
     /// The fork is durable on this store.
-    pub fn on_fork_durable(
-        &mut self,
-        epoch: Epoch,
-        (to, target): (ChunkHandle, ForkTarget),
-        cx: &mut Context,
-    ) {
+    pub fn on_fork_durable(&mut self, epoch: Epoch, to: ChunkHandle, target: ForkTarget, cx: &mut Context) {
         let chunk = &mut self.chunk;
         match self.primary {
             _ if chunk.epoch() != epoch => {}
-            Some(primary) => primary.on_forked(chunk, (cx.id, epoch), (to, target), cx),
+            Some(primary) => primary.on_forked(chunk, cx.id, epoch, to, target, cx),
             None => cx.send(chunk.config().primary, Peer::Forked { handle: chunk.handle(), epoch, to }),
         }
     }

@@ -115,7 +115,8 @@ impl ChunkMut<'_> {
 
 impl ReplicaMut<'_> {
     /// A write is durable on this store.
-    pub fn on_write_durable(&mut self, (origin, serial): LogPoint, cx: &mut Context) {
+    pub fn on_write_durable(&mut self, point: LogPoint, cx: &mut Context) {
+        let (origin, serial) = point;
         let chunk = &mut self.chunk;
         // A takeover has removed the record in the meantime.
         if chunk.state.tail_record(serial).is_none_or(|r| r.op.origin != origin) {

@@ -46,8 +46,8 @@ pub(crate) struct Primary {
     progress: Time,
     /// The replica that was last reported to the masters as unresponsive.
     last_suspect: Option<StoreId>,
-    /// The last data that was sent for a copy: the receiver, the number of its request, and the time.
-    last_copy_sent: Option<(StoreId, u64, Time)>,
+    /// The last request of a copy that was answered with data, and when.
+    last_copy_sent: Option<joining::SentCopyData>,
     /// According to the masters, snapshots up to this number need no fork of the chunk. `None` forces a query
     /// before the next write.
     snapshot: Option<u64>,

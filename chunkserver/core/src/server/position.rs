@@ -45,7 +45,7 @@ impl RecordedPosition {
     }
 
     /// The report of this position, unless the masters have it already.
-    pub fn report(&self, (store, session): (StoreId, SessionId), position: u64) -> Option<StoreRequest> {
+    pub fn report(&self, store: StoreId, session: SessionId, position: u64) -> Option<StoreRequest> {
         (position != self.0).then_some(StoreRequest::RecordPosition { store, session, position })
     }
 
@@ -81,12 +81,12 @@ mod tests {
 
     #[test]
     fn a_position_is_reported_until_the_masters_have_it() {
-        let (mut recorded, lease) = (RecordedPosition::default(), (StoreId(1), SessionId(2)));
+        let mut recorded = RecordedPosition::default();
         recorded.compare(4096, &Ok(StoreReply::Position(4096)));
-        assert_eq!(recorded.report(lease, 4096), None, "an idle store reports nothing");
+        assert_eq!(recorded.report(StoreId(1), SessionId(2), 4096), None, "an idle store reports nothing");
         assert!(!recorded.on_reply(8192, &refused(Code::UnknownVersion)));
-        assert!(recorded.report(lease, 8192).is_some());
+        assert!(recorded.report(StoreId(1), SessionId(2), 8192).is_some());
         assert!(recorded.on_reply(8192, &StoreReply::Done));
-        assert_eq!(recorded.report(lease, 8192), None);
+        assert_eq!(recorded.report(StoreId(1), SessionId(2), 8192), None);
     }
 }

@@ -10,10 +10,12 @@ use common::wire::Piece;
 const BLOCK: u32 = BLOCK_BYTES as u32;
 
 /// Data with its checksums, as it is sent to the reader.
-pub type ReadResult = Result<(Vec<Piece>, Vec<Bytes>), Code>;
+pub type ReadData = (Vec<Piece>, Vec<Bytes>);
+pub type ReadResult = Result<ReadData, Code>;
 
 /// Joins the result of a read into one fragment. If it is one already, it keeps its stored checksums.
-pub fn one_piece((mut pieces, mut data): (Vec<Piece>, Vec<Bytes>)) -> (Piece, Bytes) {
+pub fn one_piece(read: ReadData) -> (Piece, Bytes) {
+    let (mut pieces, mut data) = read;
     match (pieces.pop(), data.pop()) {
         (Some(piece), Some(data)) if pieces.is_empty() => (piece, data),
         (_, last) => {

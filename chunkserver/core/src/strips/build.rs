@@ -154,7 +154,7 @@ impl Build {
                 self.step =
                     Step::Fetching(env.gathers.begin(range, sources, GatherFor::Build, env.chunks, env.cx));
             }
-            Step::Ended(report) => env.reports.job((handle.chunk(), epoch), report, env.cx),
+            Step::Ended(report) => env.reports.job(handle.chunk(), epoch, report, env.cx),
             Step::Fetching(_) | Step::Writing(_) | Step::ReadingBack(_) | Step::Installing => {}
         }
     }
@@ -254,7 +254,8 @@ impl Build {
         if *awaited != number {
             return;
         }
-        let ((range, _), len) = (self.next_range(label), self.runs.last().expect("it was written").len);
+        let (range, _) = self.next_range(label);
+        let len = self.runs.last().expect("it was written").len;
         let position = range.strip.position().expect("it is a strip");
         let data = match read {
             Ok((_, data)) => data,
@@ -329,8 +330,8 @@ impl Build {
         self.step = Step::Installing;
     }
 
-    pub fn on_installed(&mut self, id: (ChunkHandle, Epoch), env: &mut Env) {
-        if matches!(self.step, Step::Installing) && self.id() == id {
+    pub fn on_installed(&mut self, handle: ChunkHandle, epoch: Epoch, env: &mut Env) {
+        if matches!(self.step, Step::Installing) && self.id() == (handle, epoch) {
             self.step = Step::Ended(JobReport::Built);
             self.advance(env);
         }

@@ -143,7 +143,7 @@ impl Conversion {
                 }
             }
             Phase::Ready(_) => {}
-            Phase::Failed(why) => env.reports.job((self.handle, self.epoch), JobReport::GaveUp(*why), cx),
+            Phase::Failed(why) => env.reports.job(self.handle, self.epoch, JobReport::GaveUp(*why), cx),
         }
     }
 

@@ -187,19 +187,21 @@ impl Gathers {
         chunks: &Chunks,
         cx: &mut Context,
     ) -> u64 {
-        let number = cx.store.next_nonce();
-        self.attempt((number, number), range, (sources, purpose), chunks, cx);
-        number
+        self.attempt(None, range, sources, purpose, chunks, cx)
     }
 
+    /// Starts an attempt, and returns its number. For a retry, `first` is the number of the first attempt.
     fn attempt(
         &mut self,
-        (first, number): (u64, u64),
+        first: Option<u64>,
         range: StripRange,
-        (sources, purpose): (Sources, GatherFor),
+        sources: Sources,
+        purpose: GatherFor,
         chunks: &Chunks,
         cx: &mut Context,
-    ) {
+    ) -> u64 {
+        let number = cx.store.next_nonce();
+        let first = first.unwrap_or(number);
         let (wanted, code) = (position_of(range.strip), range.code);
         let unasked = match &sources {
             Sources::Stores { stores, doubted } => {
@@ -214,10 +216,12 @@ impl Gathers {
             Sources::OwnReplica { .. } if wanted >= code.data() => (0..code.data()).collect(),
             Sources::OwnReplica { .. } | Sources::Only(_) => [wanted].into(),
         };
-        let ((asked, parts, damaged), until) = (Default::default(), cx.now + LIMIT);
+        let (asked, parts, damaged) = Default::default();
+        let until = cx.now + LIMIT;
         let gather = Gather { first, range, sources, purpose, unasked, asked, parts, damaged, until };
         self.open.insert(number, gather);
         self.advance(number, chunks, cx);
+        number
     }
 
     pub fn take_ended(&mut self) -> Option<Gathered> {
@@ -269,7 +273,8 @@ impl Gathers {
         let Gather { first, range, sources, purpose, parts, damaged, .. } = gather;
         if is_halved {
             let range = StripRange { len: (range.len / 2).next_multiple_of(BLOCK_BYTES as u32), ..range };
-            return self.attempt((first, cx.store.next_nonce()), range, (sources, purpose), chunks, cx);
+            self.attempt(Some(first), range, sources, purpose, chunks, cx);
+            return;
         }
         let why = if damaged > 0 { Code::Corrupt } else { Code::Unavailable };
         let result = if is_complete { Ok(parts) } else { Err(why) };
@@ -295,13 +300,15 @@ impl Gathers {
         chunks: &Chunks,
         cx: &mut Context,
     ) {
-        self.on_data((cx.id, number, position), read.map(one_piece), chunks, cx);
+        self.on_data(cx.id, number, position, read.map(one_piece), chunks, cx);
     }
 
     /// Handles a store's reply with the range of one strip.
     pub fn on_data(
         &mut self,
-        (from, number, position): (StoreId, u64, usize),
+        from: StoreId,
+        number: u64,
+        position: usize,
         read: Result<(Piece, Bytes), Code>,
         chunks: &Chunks,
         cx: &mut Context,
@@ -326,9 +333,11 @@ impl Gathers {
         let mut lost = vec![];
         for (number, gather) in &self.open {
             let of_store = gather.asked.keys().filter(|position| gather.store_of(**position, cx.id) == store);
-            lost.extend(of_store.map(|position| (store, *number, *position)));
+            lost.extend(of_store.map(|position| (*number, *position)));
         }
-        lost.into_iter().for_each(|request| self.on_data(request, Err(Code::Unavailable), chunks, cx));
+        for (number, position) in lost {
+            self.on_data(store, number, position, Err(Code::Unavailable), chunks, cx);
+        }
     }
 }
 

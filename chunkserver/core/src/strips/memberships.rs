@@ -144,7 +144,8 @@ impl Memberships {
     /// The masters have answered a query. `StaleEpoch` means that the chunk has replicas again.
     pub fn on_answer(
         &mut self,
-        (handle, number): (ChunkHandle, NonZeroU32),
+        handle: ChunkHandle,
+        number: NonZeroU32,
         answer: Result<CodedConfig, Refusal>,
         cx: &mut Context,
     ) {

@@ -20,6 +20,12 @@ use std::ops::Range;
 const READS_MAX: usize = 256;
 const BLOCK: u32 = BLOCK_BYTES as u32;
 
+pub(super) struct ReadRequest {
+    pub reply_to: ReplyTo,
+    pub offset: u64,
+    pub len: u32,
+}
+
 /// A read that waits for a range of a strip. A read that spans several strips gets them in turn.
 #[derive(Clone, Debug)]
 struct Read {
@@ -64,7 +70,7 @@ pub(super) struct ClientReads(BTreeMap<u64, Waiting>);
 impl ClientReads {
     pub fn begin(
         &mut self,
-        (reply_to, offset, len): (ReplyTo, u64, u32),
+        ReadRequest { reply_to, offset, len }: ReadRequest,
         config: &CodedConfig,
         gathers: &mut Gathers,
         chunks: &Chunks,
@@ -82,7 +88,7 @@ impl ClientReads {
     /// Begins a read of this store's strip.
     pub fn begin_own(
         &mut self,
-        (reply_to, offset, len): (ReplyTo, u64, u32),
+        ReadRequest { reply_to, offset, len }: ReadRequest,
         config: &CodedConfig,
         gathers: &mut Gathers,
         chunks: &Chunks,

@@ -9,24 +9,28 @@ use std::collections::BTreeMap;
 /// Least time between two equal reports.
 const AGAIN: Span = Span::from_ms(500);
 
+/// A chunk with the result of its job, or a missing strip with `None`.
+type ReportKey = (ChunkHandle, Option<(Epoch, JobReport)>);
+
 /// When each recent report was sent.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Reports(BTreeMap<(ChunkHandle, Option<(Epoch, JobReport)>), Time>);
+pub(super) struct Reports(BTreeMap<ReportKey, Time>);
 
 impl Reports {
     /// Reports the result of this store's part in the job of this epoch.
-    pub fn job(&mut self, (handle, epoch): (ChunkHandle, Epoch), report: JobReport, cx: &mut Context) {
-        self.send(handle, Some((epoch, report)), cx);
+    pub fn job(&mut self, handle: ChunkHandle, epoch: Epoch, report: JobReport, cx: &mut Context) {
+        self.send((handle, Some((epoch, report))), cx);
     }
 
     /// Reports a missing strip. The masters rebuild it like a corrupt one.
     pub fn missing(&mut self, strip: ChunkHandle, cx: &mut Context) {
-        self.send(strip, None, cx);
+        self.send((strip, None), cx);
     }
 
-    fn send(&mut self, handle: ChunkHandle, of_job: Option<(Epoch, JobReport)>, cx: &mut Context) {
-        if self.0.get(&(handle, of_job)).is_none_or(|sent| cx.now.since(*sent) >= AGAIN) {
-            self.0.insert((handle, of_job), cx.now);
+    fn send(&mut self, key: ReportKey, cx: &mut Context) {
+        let (handle, of_job) = key;
+        if self.0.get(&key).is_none_or(|sent| cx.now.since(*sent) >= AGAIN) {
+            self.0.insert(key, cx.now);
             let kind =
                 of_job.map_or(QueryKind::StripMissing, |(epoch, report)| QueryKind::Job { epoch, report });
             cx.out.push(Output::Master(MasterQuery { handle, number: cx.query_numbers.current(), kind }));

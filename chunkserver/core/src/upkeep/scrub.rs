@@ -16,7 +16,8 @@ use common::{ChunkHandle, Epoch, Serial, Span, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Shortest and longest pause between two reads, in milliseconds.
-const PAUSE_MS: (u64, u64) = (2, 1000);
+const PAUSE_MS_MIN: u64 = 2;
+const PAUSE_MS_MAX: u64 = 1000;
 /// Longest pause while there are urgent chunks. It amounts to 12.5 MiB per second, less than the minimum rate
 /// of copies.
 const PAUSE_URGENT_MS: u64 = 20;
@@ -97,8 +98,8 @@ impl Scrub {
         }
         let next = self.next_to_read(chunks);
         let pause = cx.store.config().scrub_period_s.saturating_mul(1000) / steps_of_pass(chunks, cx).max(1);
-        let longest = if self.urgent.is_empty() { PAUSE_MS.1 } else { PAUSE_URGENT_MS };
-        self.next = cx.now + Span::from_ms(pause.clamp(PAUSE_MS.0, longest));
+        let longest = if self.urgent.is_empty() { PAUSE_MS_MAX } else { PAUSE_URGENT_MS };
+        self.next = cx.now + Span::from_ms(pause.clamp(PAUSE_MS_MIN, longest));
         let Some((handle, from)) = next else { return self.end_pass() };
         let mut replica = chunks.open(handle).expect("it was just found");
         if from == 0 {

@@ -35,7 +35,8 @@ fn request(id: RequestId) -> String {
     format!("{client}{}", id.seq)
 }
 
-fn record((origin, serial): LogPoint) -> String {
+fn record(point: LogPoint) -> String {
+    let (origin, serial) = point;
     format!("{serial} of epoch {}", origin.epoch.number())
 }
 

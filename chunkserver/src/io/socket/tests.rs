@@ -96,7 +96,7 @@ fn data_arrives_whole_and_in_order_whatever_the_sizes_of_its_parts() {
                 for len in LENGTHS.into_iter().rev().cycle() {
                     let len = len.min(data.len() - at);
                     sock.wait().await;
-                    let (got, buf) = sock.recv(AlignedBuf::new(len + 3), (3, 3 + len), all).await;
+                    let (got, buf) = sock.recv(AlignedBuf::new(len + 3), 3, 3 + len, all).await;
                     let got = got.unwrap();
                     assert!(if all { got == len } else { (1..=len).contains(&got) }, "{got} of {len}");
                     assert!(buf[3..3 + got] == data[at..at + got], "{engine:?}, at {at}");
@@ -107,7 +107,7 @@ fn data_arrives_whole_and_in_order_whatever_the_sizes_of_its_parts() {
                 }
             }
             caller.close();
-            let (end, _) = served.recv(AlignedBuf::new(8), (0, 8), all).await;
+            let (end, _) = served.recv(AlignedBuf::new(8), 0, 8, all).await;
             assert!(end.is_err() || end.is_ok_and(|bytes| bytes == 0), "the connection has ended");
         });
     }
@@ -160,7 +160,7 @@ fn a_caller_without_tls_is_recognized_and_its_data_stays() {
             caller.send_all(vec![Bytes::from_static(b"CRN")]).await.unwrap();
             let served = Sock::new(listener.accept().await.unwrap(), engine).unwrap();
             assert!(!served.accept(&server).await.unwrap() && !served.is_sealed());
-            let (got, buf) = served.recv(AlignedBuf::new(3), (0, 3), true).await;
+            let (got, buf) = served.recv(AlignedBuf::new(3), 0, 3, true).await;
             assert_eq!((got.unwrap(), &buf[..3]), (3, &b"CRN"[..]));
         });
     }

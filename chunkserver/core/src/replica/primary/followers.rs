@@ -10,11 +10,20 @@ pub(super) struct Follower {
     pub acked: Serial,
     /// The last fragment that the replica fetched from this store, and when. A replica that keeps fetching
     /// new fragments does not count as silent.
-    pub fetched: ((Serial, u16), Time),
+    pub fetched_fragment: (Serial, u16),
+    pub fetched_at: Time,
     /// When the replica was probed for liveness because another replica is late (`probe_other_replicas`).
     pub probed: Option<Time>,
     /// The replica had no space for a record, and gets it again after `SEND_AGAIN_MS`.
     pub had_no_room: bool,
+}
+
+/// Writes wait for a single replica that lags behind all others (`stragglers.rs`).
+#[derive(Clone, Copy, Debug)]
+struct StragglerWait {
+    store: StoreId,
+    acked: Serial,
+    since: Time,
 }
 
 /// All replicas of an epoch.
@@ -22,9 +31,7 @@ pub(super) struct Follower {
 pub(super) struct Followers {
     /// Sorted by store.
     all: Box<[Follower]>,
-    /// The only replica that writes still wait for (`stragglers.rs`), its last acknowledged record, and when
-    /// the wait began.
-    slowest: Option<(StoreId, Serial, Time)>,
+    slowest: Option<StragglerWait>,
     /// The last replica that alone delayed writes, and since when.
     pub last_slowest: Option<(StoreId, Time)>,
     /// When a slow replica was last reported to the masters.
@@ -63,7 +70,9 @@ impl Followers {
 
     /// Writes were committed, so all replicas have answered.
     pub fn on_commit(&mut self) {
-        self.all.iter_mut().for_each(|follower| (follower.fetched, follower.probed) = Default::default());
+        for follower in &mut self.all {
+            (follower.fetched_fragment, follower.fetched_at, follower.probed) = Default::default();
+        }
     }
 
     /// The replicas that had no space for a record since the last call.
@@ -77,11 +86,11 @@ impl Followers {
         let least = self.iter().min_by_key(|follower| follower.acked)?;
         let is_alone = self.all.len() > 1 && self.iter().filter(|f| f.acked == least.acked).count() == 1;
         let behind = is_alone.then_some((least.store, least.acked));
-        if self.slowest.map(|(store, acked, _)| (store, acked)) == behind {
+        if self.slowest.map(|wait| (wait.store, wait.acked)) == behind {
             return None;
         }
-        let (store, _, since) =
-            std::mem::replace(&mut self.slowest, behind.map(|(store, acked)| (store, acked, now)))?;
+        let next = behind.map(|(store, acked)| StragglerWait { store, acked, since: now });
+        let StragglerWait { store, since, .. } = std::mem::replace(&mut self.slowest, next)?;
         self.last_slowest = Some((store, since));
         self.last_slowest
     }

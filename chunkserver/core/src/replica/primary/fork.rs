@@ -88,14 +88,16 @@ impl Primary {
     pub fn on_fork_reply(
         &mut self,
         chunk: &mut ChunkMut,
-        (epoch, snapshot): (Epoch, u64),
-        to: Option<(ChunkConfig, ForkTarget)>,
+        epoch: Epoch,
+        snapshot: u64,
+        to: Option<ChunkConfig>,
+        target: ForkTarget,
         cx: &mut Context,
     ) {
         let is_asking = |f: &&mut Box<Forking>| matches!(f.step, ForkStep::Asking) && chunk.epoch() == epoch;
         let Some(forking) = self.pauses.forking.as_mut().filter(is_asking) else { return chunk.resume(cx) };
         match to {
-            Some((to, target)) if to.invalid().is_none() && to.members == chunk.config().members => {
+            Some(to) if to.invalid().is_none() && to.members == chunk.config().members => {
                 (forking.step, forking.since) = (ForkStep::Resting(to), cx.now);
                 self.continue_fork(chunk, target, cx);
             }
@@ -172,8 +174,8 @@ impl Primary {
 
     /// Takes the next step of a fork, or repeats the last one.
     pub fn continue_fork(&mut self, chunk: &mut ChunkMut, target: ForkTarget, cx: &mut Context) {
-        let (is_serving, at_rest) =
-            (self.is_serving(), chunk.state.tail.is_empty() && !self.pauses.delays_fork());
+        let is_serving = self.is_serving();
+        let at_rest = chunk.state.tail.is_empty() && !self.pauses.delays_fork();
         let Some(forking) = self.pauses.forking.as_mut().filter(|_| is_serving) else { return };
         let (epoch, length) = (chunk.epoch(), chunk.state.length as u64);
         let is_late = cx.now.since(forking.since) >= Span::from_ms(APPLY_TIMEOUT_MS);
@@ -225,8 +227,10 @@ impl Primary {
     pub fn on_forked(
         &mut self,
         chunk: &mut ChunkMut,
-        (from, epoch): (StoreId, Epoch),
-        (to, target): (ChunkHandle, ForkTarget),
+        from: StoreId,
+        epoch: Epoch,
+        to: ChunkHandle,
+        target: ForkTarget,
         cx: &mut Context,
     ) {
         if let Some(Forking { step: ForkStep::Making(config, awaiting), .. }) =

@@ -29,6 +29,13 @@ pub(crate) struct CopyRequest {
     pub from: u32,
 }
 
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SentCopyData {
+    peer: StoreId,
+    nonce: u64,
+    at: Time,
+}
+
 /// The last round of a copy. While it is set, the primary accepts no writes to the chunk.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Joining {
@@ -90,14 +97,15 @@ impl Primary {
     }
 
     /// Whether the data of this request was sent less than `SEND_AGAIN_MS` ago.
-    pub fn is_on_its_way(&self, (to, _, nonce): CopyRequestId, now: Time) -> bool {
-        let sent = self.last_copy_sent.filter(|sent| (sent.0, sent.1) == (to, nonce));
-        sent.is_some_and(|(_, _, at)| now < at + Span::from_ms(SEND_AGAIN_MS))
+    pub fn is_on_its_way(&self, request: CopyRequestId, now: Time) -> bool {
+        let sent =
+            self.last_copy_sent.filter(|sent| (sent.peer, sent.nonce) == (request.peer, request.nonce));
+        sent.is_some_and(|sent| now < sent.at + Span::from_ms(SEND_AGAIN_MS))
     }
 
     pub fn send_copy_data(&mut self, chunk: &Chunk, request: CopyRequest, cx: &mut Context) {
         let CopyRequest { id: request, since, from } = request;
-        let (to, copy, nonce) = request;
+        let CopyRequestId { peer: to, copy, nonce } = request;
         let (extents, committed, length) = (&chunk.state.extents, chunk.state.last, chunk.state.length);
         // Send nothing beyond the committed length. This replica may be built on an old copy with records
         // that its restarted source did not know to be committed. These are in the uncommitted tail, too, and
@@ -106,7 +114,7 @@ impl Primary {
         let Some((at, end)) = changed.map(|(at, end)| (at, end.min(length))) else {
             return cx.send(to, Peer::CopyData { copy, nonce, piece: None, committed, length });
         };
-        self.last_copy_sent = Some((to, nonce, cx.now));
+        self.last_copy_sent = Some(SentCopyData { peer: to, nonce, at: cx.now });
         let parts = parts_of(extents.range(at, end), at, end);
         cx.read(copy.handle, parts, ReadFor::Copy { request, at, committed, length });
     }
@@ -157,10 +165,11 @@ impl Primary {
     pub fn on_copy_answers(
         &mut self,
         chunk: &Chunk,
-        (to, copy, nonce): CopyRequestId,
+        request: CopyRequestId,
         after: Option<ClientId>,
         cx: &mut Context,
     ) {
+        let CopyRequestId { peer: to, copy, nonce } = request;
         let Some(joining) = self.pauses.joining.as_mut().filter(|joining| joining.copy == copy) else {
             return cx.send(to, Peer::CopyRefused { copy, code: Code::Reconfiguring });
         };

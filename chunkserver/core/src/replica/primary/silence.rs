@@ -30,7 +30,7 @@ impl Primary {
 
     /// The deadline for a replica's acknowledgement, after which the replica counts as silent.
     fn late_at(&self, member: StoreId, cx: &Context) -> Time {
-        let fetched = self.followers.get(member).map_or(Time(0), |follower| follower.fetched.1);
+        let fetched = self.followers.get(member).map_or(Time(0), |follower| follower.fetched_at);
         let here = self.progress.max(fetched);
         let anywhere = cx.peers.progress.get(&member).copied().unwrap_or_default();
         // A replica that makes progress with other chunks is only busy, and gets more time.
@@ -101,11 +101,12 @@ impl Primary {
 
     /// Counts a replica's fetch of a new fragment as progress: the request shows that the previous fragment
     /// arrived. A repeated request does not count.
-    pub fn on_fetch(&mut self, from: StoreId, fragment: (Serial, u16), now: Time) {
-        if let Some(follower) = self.followers.get_mut(from).filter(|_| fragment.1 > 0)
-            && follower.fetched.0 < fragment
+    pub fn on_fetch(&mut self, from: StoreId, serial: Serial, index: u16, now: Time) {
+        if let Some(follower) = self.followers.get_mut(from).filter(|_| index > 0)
+            && follower.fetched_fragment < (serial, index)
         {
-            follower.fetched = (fragment, now);
+            follower.fetched_fragment = (serial, index);
+            follower.fetched_at = now;
         }
     }
 

@@ -64,7 +64,7 @@ fn start_as(with: Credentials, engine: &str) -> (TempDir, ShardHandle) {
     let config: Config = toml::from_str(&text).unwrap();
     let files = Files::allowed(1);
     let opened = directory::open(dir.path(), &config, files, 7, None).unwrap();
-    let shard = shard::start(0, opened, &config, (files, with), Default::default()).unwrap();
+    let shard = shard::start(0, opened, &config, files, with, Default::default()).unwrap();
     shard.to.send(ToShard::Begin(StoreId(1), CLUSTER, SessionId(1), ChunkHandle(1))).ok().unwrap();
     shard.to.send(table(&shard, 2)).ok().unwrap();
     shard.to.send(served(1, &[1])).ok().unwrap();
