@@ -28,7 +28,7 @@ pub(crate) use staging::{PushedFragment, Upstream, piece_len};
 pub(crate) use tasks::Task;
 pub(crate) use timers::Timer;
 
-use crate::io::{Outbox, Output};
+use crate::io::{MasterQuery, Outbox, Output, QueryKind};
 use crate::server::renewal::Lease;
 use crate::store::Store;
 use crate::store::state::ChunkState;
@@ -43,6 +43,7 @@ use queries::QueryNumbers;
 use reads::Reads;
 use staging::StagedPieces;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::num::NonZeroU32;
 use stragglers::Stragglers;
 use timers::Timers;
 use tombstones::Tombstones;
@@ -194,6 +195,13 @@ impl Context {
     /// Queues a task, which the node runs when the current handler has returned.
     pub fn defer(&mut self, task: Task) {
         self.tasks.push_back(task);
+    }
+
+    /// Sends a query to the masters. Returns the number that their response will carry.
+    pub fn send_query(&mut self, handle: ChunkHandle, kind: QueryKind) -> NonZeroU32 {
+        let number = self.query_numbers.current();
+        self.out.push(Output::Master(MasterQuery { handle, number, kind }));
+        number
     }
 
     pub fn send(&mut self, to: StoreId, msg: Peer) {

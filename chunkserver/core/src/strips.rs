@@ -15,7 +15,7 @@ mod reports;
 use crate::chunks::Chunks;
 use crate::context::{ClientRequest, Context, Timer};
 use crate::store::alloc::Blocks;
-use crate::store::read::ReadResult;
+use crate::store::read::{ReadResult, one_piece};
 use build::{Build, label_message};
 use bytes::Bytes;
 use common::wire::chunk_chunk::{Answers, Peer};
@@ -349,7 +349,7 @@ impl Strips {
         chunks: &Chunks,
         cx: &mut Context,
     ) {
-        self.gathers.on_read(number, position, read, chunks, cx);
+        self.gathers.on_data(cx.id, number, position, read.map(one_piece), chunks, cx);
     }
 
     /// Handles the timeout of a gather.

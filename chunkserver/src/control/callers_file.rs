@@ -1,8 +1,8 @@
 //! Saves the latest access list in each data directory. If the masters are recovered from an old state,
 //! stores report the list to them, so that certificates revoked since then stay revoked.
 
-use crate::control::certificate::{ASK_LIMIT, in_data_directories};
-use crate::control::{Server, ask};
+use crate::control::certificate::in_data_directories;
+use crate::control::{ASK_LIMIT, Server, ask};
 use crate::directory::write_small;
 use common::wire::access::{AccessList, REPORTED_MEMBERS_MAX};
 use common::wire::chunk_master::StoreRequest;

@@ -1,7 +1,7 @@
 //! Follows rotations of the certificate authority. The server gets a certificate of the new authority as soon as there is one,
 //! and ends trust in the earlier one after the masters have done so.
 
-use crate::control::{Server, callers_file, enrolment};
+use crate::control::{ASK_LIMIT, Server, callers_file, enrolment};
 use crate::directory::credential::{self, CredentialCopy, CredentialText};
 use crate::now;
 use anyhow::{Context, anyhow, bail, ensure};
@@ -19,8 +19,6 @@ use tokio::task::JoinSet;
 pub const PERIOD: Duration = Duration::from_secs(3600);
 /// Pause before another attempt.
 const PAUSE: Duration = Duration::from_secs(1);
-/// How long the masters have to answer.
-pub const ASK_LIMIT: Duration = Duration::from_secs(5);
 /// Data directories that take longer than this are left out.
 const DISK_LIMIT: Duration = Duration::from_secs(2);
 /// The masters compare their state with their certificates once a second. After this time, all of them trust a new

@@ -1,7 +1,7 @@
 //! Reports a store's label to the masters, and its host, directory and device, so that administrators can
 //! find the disk.
 
-use crate::control::{ask, rules};
+use crate::control::{ASK_LIMIT, ask, rules};
 use crate::directory::Meta;
 use common::limits::{NAME_BYTES_MAX, TEXT_BYTES_MAX};
 use common::wire::chunk_master::{StoreDetails, StoreReply, StoreRequest};
@@ -11,8 +11,6 @@ use std::convert::Infallible;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// Time limit for a response.
-const LIMIT: Duration = Duration::from_secs(5);
 /// First and longest pause before another attempt. The masters accept the request only when all of them run a
 /// new enough build.
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(500);
@@ -29,10 +27,10 @@ pub async fn tell(masters: &Masters, meta: &Meta, dir: &Path) {
     let request = StoreRequest::Details { uuid, incarnation: meta.incarnation, details: of(dir) };
     let mut pause = RETRY_PAUSE_MIN;
     loop {
-        let knows = rules(masters, Instant::now() + LIMIT)
+        let knows = rules(masters, Instant::now() + ASK_LIMIT)
             .await
             .is_some_and(|rules| rules.has(Feature::StoreDetails));
-        if knows && matches!(ask(masters, &request, LIMIT).await, Ok(StoreReply::Done)) {
+        if knows && matches!(ask(masters, &request, ASK_LIMIT).await, Ok(StoreReply::Done)) {
             return;
         }
         tokio::time::sleep(pause).await;
@@ -47,9 +45,9 @@ pub async fn tell_label(masters: &Masters, store: StoreId, label: String) -> Inf
     let request = StoreRequest::Label { store, label };
     let mut pause = RETRY_PAUSE_MIN;
     loop {
-        let is_done = match rules(masters, Instant::now() + LIMIT).await {
+        let is_done = match rules(masters, Instant::now() + ASK_LIMIT).await {
             Some(rules) if rules.has(Feature::Tiers) => {
-                matches!(ask(masters, &request, LIMIT).await, Ok(StoreReply::Done))
+                matches!(ask(masters, &request, ASK_LIMIT).await, Ok(StoreReply::Done))
             }
             Some(_) => !has_label,
             None => false,

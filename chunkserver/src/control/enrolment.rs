@@ -1,8 +1,8 @@
 //! Gets the first certificate of a chunkserver that was started in an open cluster. The masters give it one when the
 //! cluster becomes permissive. Chunkservers that come later need a join token.
 
-use crate::control::certificate::{ASK_LIMIT, PERIOD, in_data_directories, replace};
-use crate::control::{Server, rules};
+use crate::control::certificate::{PERIOD, in_data_directories, replace};
+use crate::control::{ASK_LIMIT, Server, rules};
 use crate::directory::credential::{self, BEGUN_FILE, CredentialCopy, CredentialText};
 use crate::directory::write_small;
 use anyhow::{Context, anyhow, bail};

@@ -1,7 +1,7 @@
 //! Adopts a disk from another machine. The disk holds the credential of its former chunkserver, which
 //! authorises the transfer of its store to this one.
 
-use crate::control::Server;
+use crate::control::{ASK_LIMIT, Server};
 use crate::directory::credential;
 use crate::shard::ShardHandle;
 use anyhow::{Context, bail};
@@ -9,10 +9,7 @@ use common::Principal;
 use common::wire::access::AccessRequest;
 use common::wire::client_master::{MasterReply, MasterRequest};
 use common_net::{Unanswered, Wait};
-use std::time::{Duration, Instant};
-
-/// How long the masters have to answer.
-const LIMIT: Duration = Duration::from_secs(5);
+use std::time::Instant;
 
 /// Asks the masters to transfer a store to this chunkserver. Returns false if its disk does not hold the
 /// credential of another chunkserver.
@@ -33,7 +30,7 @@ pub async fn take_over(server: &Server, shard: &ShardHandle) -> anyhow::Result<b
     let store = u128::from_str_radix(&shard.meta.uuid, 16)?;
     let request = MasterRequest::Access(AccessRequest::HandOver { store, to });
     let answer: Result<MasterReply, Unanswered> =
-        masters.ask(&request, Wait::Short, Instant::now() + LIMIT).await;
+        masters.ask(&request, Wait::Short, Instant::now() + ASK_LIMIT).await;
     match answer.with_context(|| format!("pass the store on from {from}"))? {
         MasterReply::Done => {}
         MasterReply::Refused { code, about, .. } => {

@@ -5,7 +5,7 @@
 //! after the commit: otherwise a reader could keep the old data under the new times.
 
 use crate::context::{ClientRequest, Context, ReplyTo, refused};
-use crate::io::{MasterQuery, Output, QueryKind};
+use crate::io::QueryKind;
 use common::limits::CHUNK_WAITING_MAX;
 use common::wire::ChunkConfig;
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
@@ -77,8 +77,7 @@ impl Context {
     }
 
     fn report_overwrites(&mut self, handle: ChunkHandle, reported: Vec<(ReplyTo, ClientChunkReply)>) {
-        let (number, kind) = (self.query_numbers.current(), QueryKind::Overwritten);
-        self.out.push(Output::Master(MasterQuery { handle, number, kind }));
+        self.send_query(handle, QueryKind::Overwritten);
         self.overwrites.insert(handle, HeldAnswers { reported, postponed: vec![] });
     }
 

@@ -281,7 +281,7 @@ impl IncomingCopies {
             return forget_applies(handle, chunks, cx);
         }
         // Blocks that are being written to are freed when the write has ended (`on_written`).
-        let landing = incoming.writing.map(|write| blocks_of(&write.run));
+        let landing = incoming.writing.map(|write| write.run.to_blocks());
         cx.store.free(incoming.taken.into_iter().filter(|b| Some(*b) != landing).collect());
     }
 
@@ -364,7 +364,7 @@ impl IncomingCopies {
         // The copy may have ended and started again in the meantime, with the same id. So compare the blocks,
         // too.
         let landed =
-            |incoming: &mut IncomingCopy| incoming.writing.take_if(|write| blocks_of(&write.run) == blocks);
+            |incoming: &mut IncomingCopy| incoming.writing.take_if(|write| write.run.to_blocks() == blocks);
         let Some((write, incoming)) = self.get_mut(copy).and_then(|i| Some((landed(i)?, i))) else {
             return cx.store.free(vec![blocks]);
         };
@@ -412,8 +412,4 @@ fn forget_applies(handle: ChunkHandle, chunks: &mut Chunks, cx: &mut Context) {
     if let Some(mut replica) = chunks.open(handle) {
         replica.chunk.forget_applies(cx);
     }
-}
-
-fn blocks_of(run: &Run) -> Blocks {
-    Blocks { segment: run.segment, block: run.block, count: run.blocks() }
 }

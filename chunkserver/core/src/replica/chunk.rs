@@ -1,7 +1,7 @@
 //! The state of a chunk that primaries and secondaries both have, and the requests that wait for the chunk.
 
 use crate::context::{ClientRequest, Completeness, Context, Task};
-use crate::io::{MasterQuery, Output, QueryKind};
+use crate::io::QueryKind;
 use crate::replica::changes::{Changes, TrackedState};
 use crate::replica::fetch::Fetch;
 use crate::replica::reads::PendingRead;
@@ -237,9 +237,7 @@ impl<'a> ChunkMut<'a> {
     /// caller must be able to try again later.
     pub fn query_masters(&mut self, kind: QueryKind, cx: &mut Context) {
         if self.open_query.is_none() {
-            let number = cx.query_numbers.current();
-            self.open_query = Some(number);
-            cx.out.push(Output::Master(MasterQuery { handle: self.handle(), number, kind }));
+            self.open_query = Some(cx.send_query(self.handle(), kind));
         }
     }
 

@@ -53,7 +53,7 @@ pub(crate) struct Window {
 }
 
 /// Free blocks, segment by segment.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Alloc {
     segment_bytes: u64,
     /// The free runs of each segment: first block -> number of blocks.
@@ -82,23 +82,7 @@ pub struct Alloc {
 impl Alloc {
     /// An allocator without segments.
     pub fn new(segment_bytes: u64) -> Alloc {
-        let (free_blocks, roomy_blocks, short_blocks) = (0, 0, 0);
-        let (rover, short_rover) = ((0, 0), (0, 0));
-        let shared = BTreeMap::new();
-        Alloc {
-            segment_bytes,
-            free: vec![],
-            empty: BTreeSet::new(),
-            hollow: BTreeSet::new(),
-            free_blocks,
-            roomy_blocks,
-            short_blocks,
-            hole_blocks: 0,
-            victims: BTreeSet::new(),
-            rover,
-            short_rover,
-            shared,
-        }
+        Alloc { segment_bytes, ..Alloc::default() }
     }
 
     /// Blocks at the head of a segment that hold its checksum table.

@@ -1,6 +1,7 @@
 //! Encoding of what is on disk: batches and records of the log, checksum pages, checkpoints.
 //! `chunkserver/FORMAT.md` describes the bytes, and what a crash at each point leaves.
 
+use super::alloc::Blocks;
 use bincode::de::Decoder;
 use bincode::enc::Encoder;
 use bincode::error::{DecodeError, EncodeError};
@@ -248,6 +249,10 @@ impl Run {
     /// Number of blocks that the run takes.
     pub fn blocks(&self) -> u32 {
         self.len.div_ceil(BLOCK_BYTES as u32)
+    }
+
+    pub(crate) fn to_blocks(&self) -> Blocks {
+        Blocks { segment: self.segment, block: self.block, count: self.blocks() }
     }
 }
 

@@ -2,7 +2,7 @@
 //! uncommitted records. A takeover can discard uncommitted records, but never committed data.
 
 use crate::store::alloc::Blocks;
-use crate::store::format::{CheckpointEntry, ChunkDump, RecordPlace};
+use crate::store::format::{CheckpointEntry, ChunkDump, RecordPlace, Run};
 use crate::store::index::{Extents, Freed};
 use bytes::Bytes;
 use common::Serial;
@@ -255,8 +255,6 @@ impl ChunkState {
 pub fn blocks_of(place: &RecordPlace) -> Vec<Blocks> {
     match place {
         RecordPlace::Inline { .. } => vec![],
-        RecordPlace::Runs(runs) => {
-            runs.iter().map(|r| Blocks { segment: r.segment, block: r.block, count: r.blocks() }).collect()
-        }
+        RecordPlace::Runs(runs) => runs.iter().map(Run::to_blocks).collect(),
     }
 }

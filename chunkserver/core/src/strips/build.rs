@@ -343,8 +343,7 @@ impl Build {
         if matches!(self.step, Step::Writing(_)) {
             self.runs.pop();
         }
-        let blocks = |run: Run| Blocks { segment: run.segment, block: run.block, count: run.blocks() };
-        cx.store.free(self.runs.drain(..).map(blocks).collect());
+        cx.store.free(self.runs.drain(..).map(|run| run.to_blocks()).collect());
     }
 }
 

@@ -7,7 +7,7 @@
 use super::codec::{self, Row};
 use crate::chunks::Chunks;
 use crate::context::{Context, ReadFor, Timer};
-use crate::store::read::{ReadResult, one_piece, parts_of};
+use crate::store::read::parts_of;
 use crate::store::state::ChunkState;
 use bytes::Bytes;
 use common::limits::BLOCK_BYTES;
@@ -289,18 +289,6 @@ impl Gathers {
             self.silent.extend(late.filter(|store| *store != cx.id));
         }
         self.advance(number, chunks, cx);
-    }
-
-    /// This store has read a strip, or a part of its replica.
-    pub fn on_read(
-        &mut self,
-        number: u64,
-        position: usize,
-        read: ReadResult,
-        chunks: &Chunks,
-        cx: &mut Context,
-    ) {
-        self.on_data(cx.id, number, position, read.map(one_piece), chunks, cx);
     }
 
     /// Handles a store's reply with the range of one strip.

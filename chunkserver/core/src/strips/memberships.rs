@@ -7,7 +7,7 @@
 use super::gather::own_strip;
 use crate::chunks::Chunks;
 use crate::context::{ClientRequest, Context};
-use crate::io::{MasterQuery, Output, QueryKind};
+use crate::io::QueryKind;
 use crate::replica::remembered_answer;
 use crate::store::state::ChunkState;
 use common::limits::CHUNK_WAITING_MAX;
@@ -136,8 +136,7 @@ impl Memberships {
             true => QueryKind::Uncode { epoch: config.epoch },
             false => QueryKind::ConfirmCoded,
         };
-        let number = cx.query_numbers.current();
-        cx.out.push(Output::Master(MasterQuery { handle, number, kind }));
+        let number = cx.send_query(handle, kind);
         self.questions.insert(handle, Question { number, asked_for, postponed: vec![] });
     }
 

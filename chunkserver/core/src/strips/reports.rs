@@ -1,7 +1,7 @@
 //! Reports to the masters that need no answer. They are repeated for as long as their reason lasts, but not too often.
 
 use crate::context::Context;
-use crate::io::{MasterQuery, Output, QueryKind};
+use crate::io::QueryKind;
 use common::wire::strips::JobReport;
 use common::{ChunkHandle, Epoch, Span, Time};
 use std::collections::BTreeMap;
@@ -33,7 +33,7 @@ impl Reports {
             self.0.insert(key, cx.now);
             let kind =
                 of_job.map_or(QueryKind::StripMissing, |(epoch, report)| QueryKind::Job { epoch, report });
-            cx.out.push(Output::Master(MasterQuery { handle, number: cx.query_numbers.current(), kind }));
+            cx.send_query(handle, kind);
         }
     }
 

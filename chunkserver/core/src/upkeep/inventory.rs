@@ -15,7 +15,7 @@
 
 use crate::chunks::Chunks;
 use crate::context::{Completeness, Context};
-use crate::io::{MasterQuery, Output, QueryKind};
+use crate::io::QueryKind;
 use common::limits::SCRUB_PERIOD_S;
 use common::wire::ChunkConfig;
 use common::wire::chunk_chunk::{ASK_LAST_RECORD, LogPoint, Peer};
@@ -129,7 +129,7 @@ impl Inventory {
             Step::Ask(_) if cx.in_session().is_none() => self.step = Step::Ask(cx.now + ROUND),
             Step::Ask(_) => {
                 self.step = Step::Asking;
-                query(self.page.after, QueryKind::ListCopies, cx);
+                cx.send_query(self.page.after, QueryKind::ListCopies);
             }
             Step::Checking(round)
                 if cx.now >= round.until || round.doubts.len() + round.missing_strips == 0 =>
@@ -203,7 +203,7 @@ impl Inventory {
         // Rotate through the missing strips, so that those that cannot be rebuilt do not starve the rest.
         let skipped = self.page.idle_rounds as usize * STRIPS_REPORTED_MAX;
         for strip in missing.iter().cycle().skip(skipped).take(STRIPS_REPORTED_MAX.min(missing.len())) {
-            query(*strip, QueryKind::StripMissing, cx);
+            cx.send_query(*strip, QueryKind::StripMissing);
         }
         let (until, missing_strips) = (cx.now + ROUND, missing.len());
         self.step = Step::Checking(Round { nonce, until, next_page, doubts, missing_strips });
@@ -257,15 +257,11 @@ impl Inventory {
         self.on_answer(answer, cx, |doubt, cx| {
             let is_complete = committed <= own_last_record(answer.handle, chunks).1;
             if !is_complete {
-                query(answer.handle, QueryKind::ReplicaMissing { epoch: doubt.config.epoch }, cx);
+                cx.send_query(answer.handle, QueryKind::ReplicaMissing { epoch: doubt.config.epoch });
             }
             is_complete
         });
     }
-}
-
-fn query(handle: ChunkHandle, kind: QueryKind, cx: &mut Context) {
-    cx.out.push(Output::Master(MasterQuery { handle, number: cx.query_numbers.current(), kind }));
 }
 
 fn is_removed_since(copy: ChunkHandle, epoch: Epoch, cx: &Context) -> bool {

@@ -4,7 +4,6 @@
 use crate::chunks::Chunks;
 use crate::context::Context;
 use crate::replica::ChunkMut;
-use crate::store::alloc::Blocks;
 use crate::store::format::{RecordPlace, Run};
 use crate::store::index::{Extent, Freed, Location};
 use crate::store::{OnWritten, SpaceClass};
@@ -178,8 +177,7 @@ impl WriteBack {
             let stands =
                 |chunk: &ChunkMut| chunk.state.extents.range(from, to) == old || Mutant::HomeAnyway.on();
             let Some(mut chunk) = chunks.open(handle).map(|replica| replica.chunk).filter(stands) else {
-                let blocks = Blocks { segment: run.segment, block: run.block, count: run.blocks() };
-                cx.store.free(vec![blocks]);
+                cx.store.free(vec![run.to_blocks()]);
                 continue;
             };
             cx.store.crcs.set(run.segment, run.block, &run.crcs);
