@@ -18,10 +18,10 @@ pub use store::{repeat_failure, store};
 use crate::config::Config;
 use crate::directory::capacity::Devices;
 use crate::directory::credential::{self, CredentialCopy, OwnCredential};
-use crate::io::descriptors::Files;
+use crate::io::descriptors::FdLimits;
 use crate::now;
 use callers_file::KnownCallers;
-use chunkserver_core::server::Reminder;
+use chunkserver_core::server::LogThrottle;
 use common::ClusterId;
 use common::Rules;
 use common::wire::chunk_master::{StoreReply, StoreRequest};
@@ -35,11 +35,11 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
 /// A heartbeat without a response within this time is replaced by the next one.
-pub(crate) const BEAT_LIMIT: Duration = Duration::from_millis(1000);
+pub(crate) const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(1000);
 /// Timeout of a store's request to the masters.
-pub(crate) const ASK_LIMIT: Duration = Duration::from_secs(5);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The remedy if the masters refuse the certificate of a chunkserver.
-pub(crate) const JOIN_AGAIN: &str = "To use its disks again, stop it, give the command `cairn chunkserver --config FILE --init \
+pub(crate) const REJOIN_HINT: &str = "To use its disks again, stop it, give the command `cairn chunkserver --config FILE --init \
                                      --join TOKEN`, and start it again; `cairn admin token` makes a token";
 
 /// Sends a request to the leading master, and waits for the response at most this long.
@@ -52,7 +52,7 @@ pub(crate) async fn ask(
 }
 
 /// The state machine version that is in effect at the masters. `None` if they do not answer by the deadline.
-pub(crate) async fn rules(masters: &Masters, deadline: Instant) -> Option<Rules> {
+pub(crate) async fn fetch_rules(masters: &Masters, deadline: Instant) -> Option<Rules> {
     let reply = masters.ask(&MasterRequest::Status, Wait::Short, deadline).await;
     if let Ok(MasterReply::Status(status)) = reply { Some(Rules(status.rules.0)) } else { None }
 }
@@ -67,11 +67,11 @@ pub(crate) fn boot_id() -> u128 {
 pub struct Server {
     pub config: Arc<Config>,
     /// Limits on the open files of each store.
-    pub files: Files,
+    pub files: FdLimits,
     /// Which stores share a file system.
     pub devices: Devices,
     /// The chunkserver's certificates; empty in an open cluster.
-    pub own: OwnCredential,
+    pub credential: OwnCredential,
     /// Notified when the masters report a change of certificates or rights.
     pub access_changed: Notify,
     /// The clients and revoked chunkservers in the latest access list.
@@ -81,11 +81,11 @@ pub struct Server {
     /// 128 random bits that identify the server.
     pub uuid: u128,
     /// The connection for leases, so that heartbeats do not wait behind other requests.
-    pub sessions: Arc<Masters>,
+    pub lease_conn: Arc<Masters>,
     /// The connection for all other requests.
     pub masters: Arc<Masters>,
     /// Limits how often it is logged that no master answers, for all stores together.
-    pub unanswered: Mutex<Reminder>,
+    pub unanswered: Mutex<LogThrottle>,
     /// The last reports of the stores, for the HTTP server.
     pub monitor: Arc<Monitor>,
 }
@@ -95,27 +95,27 @@ impl Server {
     /// `credential` also comes from these directories, and is `None` in an open cluster.
     pub fn new(
         config: Arc<Config>,
-        heard: Vec<String>,
+        discovered_masters: Vec<String>,
         cluster: ClusterId,
         uuid: Option<u128>,
         credential: Option<CredentialCopy>,
     ) -> Server {
         let has_access_lists = AtomicBool::new(credential.is_some());
-        let own = OwnCredential::new(credential);
-        let addrs = [&config.masters[..], &heard].concat();
-        let masters = || Arc::new(credential::masters(cluster, own.to_masters.clone(), addrs.clone()));
+        let credential = OwnCredential::new(credential);
+        let addrs = [&config.masters[..], &discovered_masters].concat();
+        let masters = || Arc::new(credential::masters(cluster, credential.to_masters.clone(), addrs.clone()));
         Server {
             devices: Devices::default(),
-            files: Files::allowed(config.data.len()),
+            files: FdLimits::allowed(config.data.len()),
             uuid: uuid.unwrap_or_else(rand::random),
-            sessions: masters(),
+            lease_conn: masters(),
             masters: masters(),
             access_changed: Notify::new(),
             callers: Mutex::default(),
             has_access_lists,
             unanswered: Mutex::default(),
             monitor: Arc::new(Monitor::new(config.data.len())),
-            own,
+            credential,
             config,
         }
     }

@@ -6,8 +6,8 @@ pub mod credential;
 pub(crate) mod last_scrub;
 
 use crate::config::Config;
-use crate::io::descriptors::Files;
-use crate::io::disk::{SUBDIRECTORIES, allocate, own_file, path_of, space};
+use crate::io::descriptors::FdLimits;
+use crate::io::disk::{SUBDIRECTORIES, allocate, path_of, private_file_options, space};
 use crate::io::known_files::KnownFiles;
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
@@ -43,7 +43,7 @@ pub(crate) const ACCEPT_LOSS_FILE: &str = "accept-loss";
 const ACCEPT_LOSS_INCARNATIONS: u64 = 4096;
 /// Names that may exist in a directory in which a store is created: what an interrupted attempt leaves, and
 /// what a new file system contains.
-const OF_A_NEW_STORE: [&str; 14] = [
+const NEW_STORE_ENTRIES: [&str; 14] = [
     "LOCK",
     "log",
     "extents",
@@ -60,9 +60,9 @@ const OF_A_NEW_STORE: [&str; 14] = [
     "lost+found",
 ];
 /// Maximum time until the writes of a dead process have ended.
-const LANDED_WITHIN: Duration = Duration::from_secs(30);
+const PENDING_WRITES_TIMEOUT: Duration = Duration::from_secs(30);
 /// The store logs a warning after waiting this long for the writes of a dead process.
-const QUIET_FOR: Duration = Duration::from_secs(1);
+const WARN_AFTER: Duration = Duration::from_secs(1);
 
 /// The content of `meta.toml`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -118,7 +118,7 @@ pub fn try_lock(file: &File) -> bool {
 }
 
 /// Takes the lock within a second. Another process may hold it for a moment, only to see whether it is free.
-fn lock_within(file: &File) -> bool {
+fn lock_with_retry(file: &File) -> bool {
     const TRIES: u32 = 100;
     (0..TRIES).any(|_| {
         try_lock(file) || {
@@ -133,7 +133,7 @@ fn lock_within(file: &File) -> bool {
 pub fn open(
     path: &Path,
     config: &Config,
-    files: Files,
+    files: FdLimits,
     server: u128,
     credential: Option<&CredentialCopy>,
 ) -> anyhow::Result<DataDir> {
@@ -146,11 +146,11 @@ pub fn open(
     }
     if !path.join("meta.toml").try_exists().context("look for meta.toml")? {
         // Refuse a foreign directory before the lock file is created in it.
-        holds_nothing_else(path)?;
+        ensure_no_foreign_files(path)?;
     }
     let lock_path = path.join("LOCK");
-    let lock = own_file().read(true).write(true).create(true).truncate(false).open(&lock_path)?;
-    if !lock_within(&lock) {
+    let lock = private_file_options().read(true).write(true).create(true).truncate(false).open(&lock_path)?;
+    if !lock_with_retry(&lock) {
         let holder = std::fs::read_to_string(&lock_path).unwrap_or_default();
         bail!("another process serves it ({}); two servers cannot share a directory", holder.trim());
     }
@@ -181,7 +181,7 @@ pub fn open(
     }
     let log = path_of(path, FileRef::Log(0));
     let log = common_net::disk::open_direct(&mut OpenOptions::new(), 0, &log).context("open the log")?;
-    ensure!(lock_within(&log), "another process holds its log");
+    ensure!(lock_with_retry(&log), "another process holds its log");
     make_durable(&log).context("flush the disk")?;
     // From now on, earlier builds refuse the directory, since they could not read it.
     meta.format = found.max(FORMAT);
@@ -221,7 +221,7 @@ pub fn open(
         scrub_period_s: config.scrub_period_s,
         ..StoreConfig::default()
     };
-    let recovered = read_all(path, store)?;
+    let recovered = recover_store(path, store)?;
     let stat = std::fs::metadata(path)?;
     let dev_ino = (stat.dev(), stat.ino());
     let files = KnownFiles::new(path.into());
@@ -245,7 +245,7 @@ pub(crate) fn accepts_loss(dir: &Path) -> bool {
 /// last write has ended, and with it the lock that the process had taken.
 fn wait_for_writes(path: &Path) -> anyhow::Result<()> {
     let began = Instant::now();
-    let mut is_told = false;
+    let mut has_warned = false;
     for sub in SUBDIRECTORIES {
         for entry in std::fs::read_dir(path.join(sub)).with_context(|| format!("list {sub}"))? {
             let at = entry?.path();
@@ -253,10 +253,10 @@ fn wait_for_writes(path: &Path) -> anyhow::Result<()> {
             while !try_lock(&file) {
                 let path = at.display();
                 ensure!(
-                    began.elapsed() <= LANDED_WITHIN,
+                    began.elapsed() <= PENDING_WRITES_TIMEOUT,
                     "writes to {path} of the process that served it before are still under way"
                 );
-                if began.elapsed() > QUIET_FOR && !std::mem::replace(&mut is_told, true) {
+                if began.elapsed() > WARN_AFTER && !std::mem::replace(&mut has_warned, true) {
                     tracing::warn!(%path, "waiting for writes of the previous process to end; if they do not, check the disk with dmesg");
                 }
                 std::thread::sleep(Duration::from_millis(5));
@@ -274,7 +274,7 @@ pub fn make_durable(log: &File) -> std::io::Result<()> {
     log.sync_data()
 }
 
-fn read_all(path: &Path, store: StoreConfig) -> anyhow::Result<Recovered> {
+fn recover_store(path: &Path, store: StoreConfig) -> anyhow::Result<Recovered> {
     let mut open: std::collections::BTreeMap<FileRef, File> = Default::default();
     let mut read = |file: FileRef, offset: u64, len: u32| -> Result<Bytes, String> {
         let mut buf = vec![0; len as usize];
@@ -313,10 +313,10 @@ fn read_all(path: &Path, store: StoreConfig) -> anyhow::Result<Recovered> {
 }
 
 /// Refuses a directory without `meta.toml` that contains more than an interrupted creation leaves.
-fn holds_nothing_else(path: &Path) -> anyhow::Result<()> {
+fn ensure_no_foreign_files(path: &Path) -> anyhow::Result<()> {
     for entry in std::fs::read_dir(path).context("list the directory")? {
         let name = entry?.file_name();
-        let is_known = OF_A_NEW_STORE.iter().any(|known| name == *known);
+        let is_known = NEW_STORE_ENTRIES.iter().any(|known| name == *known);
         ensure!(is_known, "it is not empty ({name:?} is in it) and holds no store");
     }
     // Extent segments are only created while a store serves, so this one was in use.
@@ -362,7 +362,7 @@ fn format(path: &Path, config: &Config) -> anyhow::Result<Meta> {
 pub fn write_meta(path: &Path, meta: &Meta) -> anyhow::Result<()> {
     let text = toml::to_string(meta).context("encode meta.toml")?;
     let (aside, at) = (path.join("meta.toml.tmp"), path.join("meta.toml"));
-    let file = own_file().write(true).create(true).truncate(false).open(&aside)?;
+    let file = private_file_options().write(true).create(true).truncate(false).open(&aside)?;
     overwrite(&file, text.as_bytes())?;
     file.sync_all()?;
     if rustix::fs::renameat_with(CWD, &aside, CWD, &at, RenameFlags::EXCHANGE).is_err() {
@@ -384,7 +384,7 @@ pub fn read_meta(path: &Path) -> anyhow::Result<Meta> {
 }
 
 /// The server to which the directory belongs, as recorded there.
-pub fn belongs(path: &Path, meta: &Meta) -> anyhow::Result<DirOwner> {
+pub fn read_owner(path: &Path, meta: &Meta) -> anyhow::Result<DirOwner> {
     let server = std::fs::read_to_string(path.join(SERVER)).ok();
     Ok(DirOwner {
         uuid: u128::from_str_radix(&meta.uuid, 16).context("uuid in meta.toml")?,
@@ -399,16 +399,16 @@ fn write_server(path: &Path, server: u128) -> anyhow::Result<()> {
     if std::fs::read_to_string(path.join(SERVER)).is_ok_and(|there| there == text) {
         return Ok(());
     }
-    write_small(path, SERVER, &text)
+    write_atomically(path, SERVER, &text)
 }
 
 /// Replaces a small file atomically. Only the store's user can read it.
-pub(crate) fn write_small(path: &Path, name: &str, text: &str) -> anyhow::Result<()> {
+pub(crate) fn write_atomically(path: &Path, name: &str, text: &str) -> anyhow::Result<()> {
     Ok(common_net::write_private(&path.join(name), text.as_bytes())?)
 }
 
 fn durable_file(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
-    let mut file = own_file().write(true).create(true).truncate(true).open(path)?;
+    let mut file = private_file_options().write(true).create(true).truncate(true).open(path)?;
     file.write_all(bytes)?;
     file.sync_all()?;
     File::open(path.parent().expect("in a directory"))?.sync_all()?;
@@ -435,7 +435,7 @@ mod tests {
         std::fs::create_dir_all(&path).unwrap();
         let text = format!("masters = []\nrack = \"r1\"\ndata = [{path:?}]\nlog_segment_bytes = {}", 4 << 20);
         let config: Config = toml::from_str(&text).unwrap();
-        let opened = || open(&path, &config, Files::allowed(1), 7, None).map(|dir| dir.meta);
+        let opened = || open(&path, &config, FdLimits::allowed(1), 7, None).map(|dir| dir.meta);
         let made = opened().unwrap();
         let with_format = |format| write_meta(&path, &Meta { format, ..made.clone() }).unwrap();
         with_format(1);
@@ -458,7 +458,7 @@ mod tests {
     }
 
     fn opened(path: &Path, config: &Config) -> anyhow::Result<DataDir> {
-        open(path, config, Files::allowed(1), 7, None)
+        open(path, config, FdLimits::allowed(1), 7, None)
     }
 
     #[test]
@@ -498,7 +498,7 @@ mod tests {
         std::fs::write(old.path().join(credential::FILE), text(1)).unwrap();
         let copy = credential::read(old.path()).unwrap().unwrap();
         let (new, _) = small();
-        let opened = || drop(open(new.path(), &config, Files::allowed(1), 7, Some(&copy)).unwrap());
+        let opened = || drop(open(new.path(), &config, FdLimits::allowed(1), 7, Some(&copy)).unwrap());
         opened();
         assert_eq!(std::fs::read_to_string(new.path().join(credential::FILE)).unwrap(), copy.latest.text);
         let other = text(2);

@@ -28,7 +28,7 @@ const ALLOCATOR: [(&str, &str); 3] = [
     ("MALLOC_TOP_PAD_", "1048576"),
 ];
 /// Time limit for the reports. After this time the leases have ended by themselves.
-const REPORT_LIMIT: Duration = Duration::from_millis(2 * SESSION_MS);
+const REPORT_TIMEOUT: Duration = Duration::from_millis(2 * SESSION_MS);
 
 /// Makes the kernel end this process when its parent ends. The worker must call this first.
 pub fn die_with_parent(parent: u32) {
@@ -134,7 +134,7 @@ pub fn report_exit(config: &Config) -> anyhow::Result<()> {
         }
         // After this time, the leases that were not reported have ended.
         let all = async { while reports.join_next().await.is_some() {} };
-        let _ = tokio::time::timeout(REPORT_LIMIT, all).await;
+        let _ = tokio::time::timeout(REPORT_TIMEOUT, all).await;
     });
     runtime.shutdown_background();
     Ok(())
@@ -152,8 +152,9 @@ async fn report(masters: Vec<String>, dir: PathBuf) -> anyhow::Result<()> {
     let masters = credential::masters(cluster, copy.map(|copy| copy.latest.credential).into(), masters);
     let uuid = u128::from_str_radix(&meta.uuid, 16)?;
     let (incarnation, boot_id, dev_ino) = (meta.incarnation, control::boot_id(), (stat.dev(), stat.ino()));
-    let ask =
-        async |request| control::ask(&masters, &request, REPORT_LIMIT.saturating_sub(began.elapsed())).await;
+    let ask = async |request| {
+        control::ask(&masters, &request, REPORT_TIMEOUT.saturating_sub(began.elapsed())).await
+    };
     match ask(StoreRequest::ExitedFrom { uuid, incarnation, boot_id, dev_ino }).await {
         // Fall back to the request that masters of earlier builds know.
         Err(Unanswered::Refused(refusal)) if refusal.code == Code::BadBody => {
@@ -168,7 +169,7 @@ async fn report(masters: Vec<String>, dir: PathBuf) -> anyhow::Result<()> {
 fn wait_for_lock(dir: &Path) -> bool {
     let Ok(log) = std::fs::File::open(path_of(dir, FileRef::Log(0))) else { return false };
     let began = Instant::now();
-    while began.elapsed() < REPORT_LIMIT {
+    while began.elapsed() < REPORT_TIMEOUT {
         if try_lock(&log) {
             return true;
         }

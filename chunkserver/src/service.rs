@@ -11,7 +11,7 @@ use crate::directory::{self, Meta};
 use crate::now;
 use crate::shard::{self, ShardHandle};
 use anyhow::Context;
-use chunkserver_core::server::{DirOwner, Next, Stores, server_uuid, wait_for_directories};
+use chunkserver_core::server::{AfterFailure, DirOwner, Stores, server_uuid, wait_for_directories};
 use common::ClusterId;
 use common_net::http;
 use parking_lot::Mutex;
@@ -25,9 +25,9 @@ use tokio::sync::watch;
 use tokio::task::{JoinSet, spawn_blocking};
 
 /// If a starting server waits longer than this for its disks, it logs that.
-const QUIET_FOR: Duration = Duration::from_secs(3);
+const WARN_AFTER: Duration = Duration::from_secs(3);
 /// Maximum time to wait for the thread of a store when the server stops. Only a disk that hangs needs longer.
-const ENDS_WITHIN: Duration = Duration::from_secs(10);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs a chunkserver until it gets SIGTERM or SIGINT, or until none of its stores can serve.
 pub fn run(config: Config) -> anyhow::Result<()> {
@@ -46,17 +46,18 @@ async fn serve(config: Arc<Config>) -> anyhow::Result<()> {
         let addr = http::parse_address(addr).map_err(anyhow::Error::msg)?;
         http::start(addr, monitor::routes(monitor.clone()))?;
     }
-    let Identity { cluster, uuid, credential, has_begun, heard } =
+    let Identity { cluster, uuid, credential, has_pending_key, discovered_masters } =
         identity(&config.data, &config.masters).await?;
-    let server = Server { monitor, ..Server::new(config.clone(), heard, cluster, uuid, credential) };
+    let server =
+        Server { monitor, ..Server::new(config.clone(), discovered_masters, cluster, uuid, credential) };
     let server = Arc::new(server);
-    if has_begun {
+    if has_pending_key {
         enrolment::finish(&server).await;
     }
     let stores = Arc::new(Mutex::new(Stores::new(config.data.len())));
     let mut tasks = JoinSet::new();
     for store in 0..config.data.len() {
-        tasks.spawn(keep(server.clone(), stores.clone(), store, stopped.clone()));
+        tasks.spawn(supervise_store(server.clone(), stores.clone(), store, stopped.clone()));
     }
     let mut term = signal(SignalKind::terminate())?;
     let outcome = tokio::select! {
@@ -76,40 +77,41 @@ struct Identity {
     uuid: Option<u128>,
     credential: Option<CredentialCopy>,
     /// Whether an earlier process has requested the first certificate, and may not have saved it.
-    has_begun: bool,
+    has_pending_key: bool,
     /// Masters' addresses that the stores have saved, and that are not in the configuration.
-    heard: Vec<String>,
+    discovered_masters: Vec<String>,
 }
 
 async fn identity(dirs: &[PathBuf], masters: &[String]) -> anyhow::Result<Identity> {
-    let mut asked = JoinSet::new();
+    let mut reads = JoinSet::new();
     for (at, path) in dirs.iter().cloned().enumerate() {
         let masters = masters.to_vec();
-        asked.spawn_blocking(move || {
-            let has_begun = path.join(credential::BEGUN_FILE).exists();
-            let heard = MasterAddrs::heard(&path, &masters);
-            (at, said_by(&path), credential::read(&path), has_begun, heard)
+        reads.spawn_blocking(move || {
+            let has_pending_key = path.join(credential::PENDING_KEY_FILE).exists();
+            let discovered_masters = MasterAddrs::saved(&path, &masters);
+            (at, read_identity(&path), credential::read(&path), has_pending_key, discovered_masters)
         });
     }
     let mut unanswered: BTreeMap<usize, &PathBuf> = dirs.iter().enumerate().collect();
-    let (mut clusters, mut said, mut copies) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-    let belongs = |said: &BTreeMap<usize, DirOwner>| -> Vec<DirOwner> { said.values().copied().collect() };
-    let (began, mut quiet_for, mut has_begun) = (now(), Some(QUIET_FOR), false);
-    let mut heard: Vec<String> = vec![];
-    while let Some(left) = wait_for_directories(&belongs(&said), unanswered.len(), now().since(began)) {
+    let (mut clusters, mut owners, mut copies) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+    let belongs =
+        |owners: &BTreeMap<usize, DirOwner>| -> Vec<DirOwner> { owners.values().copied().collect() };
+    let (began, mut quiet_for, mut has_pending_key) = (now(), Some(WARN_AFTER), false);
+    let mut discovered_masters: Vec<String> = vec![];
+    while let Some(left) = wait_for_directories(&belongs(&owners), unanswered.len(), now().since(began)) {
         let left = Duration::from_nanos(left.0);
-        match tokio::time::timeout(quiet_for.map_or(left, |quiet| quiet.min(left)), asked.join_next()).await {
+        match tokio::time::timeout(quiet_for.map_or(left, |quiet| quiet.min(left)), reads.join_next()).await {
             Ok(Some(Ok((at, answer, copy, begun, others)))) => {
                 unanswered.remove(&at);
-                has_begun |= begun;
-                heard.extend(others);
+                has_pending_key |= begun;
+                discovered_masters.extend(others);
                 if let Err(error) = &copy {
                     tracing::warn!("{error:#}");
                 }
                 copies.extend(copy.transpose().map(|copy| (at, copy)));
                 // Errors in a directory are reported when it is opened.
                 if let Ok((meta, belongs)) = answer {
-                    said.insert(at, belongs);
+                    owners.insert(at, belongs);
                     clusters.extend(u64::from_str_radix(&meta.cluster, 16).map(|cluster| (at, cluster)));
                 }
             }
@@ -125,19 +127,25 @@ async fn identity(dirs: &[PathBuf], masters: &[String]) -> anyhow::Result<Identi
             }
         }
     }
-    let uuid = server_uuid(&belongs(&said));
-    let is_ours = |at: &usize| said.get(at).is_none_or(|dir| dir.server.is_none() || dir.server == uuid);
+    let uuid = server_uuid(&belongs(&owners));
+    let is_ours = |at: &usize| owners.get(at).is_none_or(|dir| dir.server.is_none() || dir.server == uuid);
     let mut copies: Vec<_> = copies.into_iter().map(|(at, copy)| (is_ours(&at), copy)).collect();
     // Prefer the newest copy: a disk that was offline during a renewal has an old certificate.
     copies.sort_by_key(|(_, copy)| Reverse(copy.as_ref().ok().and_then(|copy| copy.written)));
     let credential = first_usable(copies)?;
     let cluster = clusters.into_values().next().map(ClusterId);
     let cluster = cluster.or_else(|| credential.as_ref().map(|copy| copy.latest.credential.cluster()));
-    has_begun &= credential.is_none();
-    heard.retain(|addr| !masters.contains(addr));
-    heard.sort();
-    heard.dedup();
-    Ok(Identity { cluster: cluster.unwrap_or(ClusterId(0)), uuid, credential, has_begun, heard })
+    has_pending_key &= credential.is_none();
+    discovered_masters.retain(|addr| !masters.contains(addr));
+    discovered_masters.sort();
+    discovered_masters.dedup();
+    Ok(Identity {
+        cluster: cluster.unwrap_or(ClusterId(0)),
+        uuid,
+        credential,
+        has_pending_key,
+        discovered_masters,
+    })
 }
 
 /// The server's credential: the first usable copy. A disk of another server, marked by `false`, brings that
@@ -148,14 +156,14 @@ fn first_usable<T>(mut copies: Vec<(bool, anyhow::Result<T>)>) -> anyhow::Result
     copies.into_iter().next().map(|(_, copy)| copy).transpose()
 }
 
-fn said_by(path: &Path) -> anyhow::Result<(Meta, DirOwner)> {
+fn read_identity(path: &Path) -> anyhow::Result<(Meta, DirOwner)> {
     let meta = directory::read_meta(path)?;
-    let belongs = directory::belongs(path, &meta)?;
+    let belongs = directory::read_owner(path, &meta)?;
     Ok((meta, belongs))
 }
 
 /// Keeps a store in service until the server stops. Returns an error if none of the server's stores is left.
-async fn keep(
+async fn supervise_store(
     server: Arc<Server>,
     stores: Arc<Mutex<Stores>>,
     store: usize,
@@ -170,23 +178,25 @@ async fn keep(
         let (why, ended) = match opened {
             Err(why) => (why, None),
             Ok(mut shard) => {
-                stores.lock().serves(store, now());
+                stores.lock().on_opened(store, now());
                 let ended = std::mem::replace(&mut shard.ended, tokio::sync::oneshot::channel().1);
                 match control::store(&server, shard, stopped.clone()).await {
                     Err(why) => (why, Some(ended)),
                     Ok(()) => {
-                        let _ = tokio::time::timeout(ENDS_WITHIN, ended).await;
+                        let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, ended).await;
                         return Ok(());
                     }
                 }
             }
         };
         server.monitor.on_failed(store);
-        let next = stores.lock().fails(store, format!("{why:#}"), now());
+        let next = stores.lock().on_failed(store, format!("{why:#}"), now());
         let pause = match next {
-            Next::Again(pause) => Duration::from_nanos(pause.0),
-            Next::End(reasons) if reasons.len() == 1 => return Err(why),
-            Next::End(reasons) => anyhow::bail!("no store is left that could serve: {}", reasons.join("; ")),
+            AfterFailure::Reopen(pause) => Duration::from_nanos(pause.0),
+            AfterFailure::Exit(reasons) if reasons.len() == 1 => return Err(why),
+            AfterFailure::Exit(reasons) => {
+                anyhow::bail!("no store is left that could serve: {}", reasons.join("; "))
+            }
         };
         let (why, again_in_s) = (format!("{why:#}"), pause.as_secs());
         tracing::error!(%path, %why, again_in_s, "this store is out of service; trying again later. Other stores of the server are not affected");
@@ -210,9 +220,16 @@ async fn open(server: Arc<Server>, store: usize) -> anyhow::Result<ShardHandle> 
     let open = move || {
         let config = &server.config;
         let path = &config.data[store];
-        let dir = directory::open(path, config, server.files, server.uuid, server.own.copy().as_ref())
+        let dir = directory::open(path, config, server.files, server.uuid, server.credential.copy().as_ref())
             .with_context(|| format!("open data directory {}", path.display()))?;
-        shard::start(store, dir, config, server.files, server.own.to_others.clone(), server.devices.clone())
+        shard::start(
+            store,
+            dir,
+            config,
+            server.files,
+            server.credential.to_others.clone(),
+            server.devices.clone(),
+        )
     };
     spawn_blocking(open).await.context("a thread that opens a store has ended")?
 }

@@ -15,7 +15,7 @@ pub(crate) mod slow;
 use crate::config::Config;
 use crate::directory::capacity::{Devices, DiskShare};
 use crate::directory::{DataDir, Meta};
-use crate::io::descriptors::Files;
+use crate::io::descriptors::FdLimits;
 use crate::io::disk::{Disk, Engine};
 use crate::io::engine::ring;
 use crate::io::known_files::KnownFiles;
@@ -25,7 +25,7 @@ use callers::ServedCallers;
 use chunkserver_core::health::{self, Health};
 use chunkserver_core::io::{ConnId, DiskDone, DiskKind, Input, MasterQuery, Output};
 use chunkserver_core::renewal::Renewed;
-use chunkserver_core::server::Reminder;
+use chunkserver_core::server::LogThrottle;
 use chunkserver_core::{Node, Stats};
 use common::limits::REPORTED_CHUNKS_MAX;
 use common::wire::access::AccessList;
@@ -42,8 +42,8 @@ use common_net::{Credentials, Newcomers};
 use counters::Counters;
 use direct_read::ValidityTable;
 use outgoing::LinkClass;
-use queue::{Queue, UntakenReplies};
-use slow::{Began, Slow};
+use queue::{Queue, UnsentReplies};
+use slow::{PendingRequest, SlowEntry};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
@@ -56,7 +56,7 @@ use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 
 /// Requests that take longer than this are reported as slow.
-const SLOW: Duration = Duration::from_millis(SLOW_MS);
+const SLOW_THRESHOLD: Duration = Duration::from_millis(SLOW_MS);
 
 /// Messages from the control thread to a shard.
 pub enum ToShard {
@@ -89,7 +89,7 @@ pub enum FromShard {
     /// A request to the masters.
     Query(MasterQuery),
     /// The lease was extended, or is over.
-    Lease(LeaseNews),
+    Lease(LeaseEvent),
     /// A store cannot be reached at the address in the table.
     TableStale,
     /// The disk has failed, for this reason.
@@ -97,7 +97,7 @@ pub enum FromShard {
 }
 
 /// A report of a shard about its lease.
-pub enum LeaseNews {
+pub enum LeaseEvent {
     /// The answer to a heartbeat has taken effect.
     Renewed(Renewed),
     /// The store serves nothing under this lease any more.
@@ -159,7 +159,7 @@ pub struct Shard {
     /// The ticket that authorises direct reads in a cluster with certificates.
     ticket: FileTicket,
     /// Connection slots: for authenticated callers, and for those that have not sent their `Hello` yet.
-    pub members: Semaphore,
+    pub conn_slots: Semaphore,
     newcomers: Arc<Newcomers>,
     /// Since when no connection could be accepted for lack of file descriptors.
     not_accepting_since: Cell<Option<Time>>,
@@ -169,23 +169,23 @@ pub struct Shard {
     control: mpsc::UnboundedSender<FromShard>,
     pub conns: RefCell<HashMap<ConnId, Rc<Queue>>>,
     /// Total size of the replies that are not sent to clients yet.
-    pub owed: Rc<UntakenReplies>,
+    pub unsent: Rc<UnsentReplies>,
     next_conn: Cell<ConnId>,
     pub links: RefCell<BTreeMap<(StoreId, LinkClass), Rc<Queue>>>,
     /// Connections that could not be made at the last attempt. Messages that were queued for them are lost.
-    pub lost: RefCell<BTreeSet<(StoreId, LinkClass)>>,
+    pub failed_links: RefCell<BTreeSet<(StoreId, LinkClass)>>,
     /// Address and chunkserver of each store.
     pub table: RefCell<HashMap<StoreId, (SocketAddr, ServerId)>>,
     /// The callers that the store serves, in a cluster with certificates.
     pub served: RefCell<Option<ServedCallers>>,
     /// Notified when the first access list has arrived.
-    has_list: Notify,
+    access_list_ready: Notify,
     /// How often the lease was renewed.
     pub renewals: Cell<u64>,
     /// Until when the store has had a lease.
     leased_until: Cell<Time>,
     /// Limits how often refused callers are logged.
-    pub refusals: RefCell<Reminder>,
+    pub refusals: RefCell<LogThrottle>,
     /// Notified when a new table of stores has arrived.
     pub table_changed: Notify,
     /// Requests and disk operations since the store was opened.
@@ -201,7 +201,7 @@ pub fn start(
     store: usize,
     dir: DataDir,
     config: &Config,
-    files: Files,
+    files: FdLimits,
     credentials: Credentials,
     devices: Devices,
 ) -> anyhow::Result<ShardHandle> {
@@ -263,7 +263,7 @@ pub fn start(
 
 /// The limits, credentials and channels that a shard's thread starts with.
 struct ShardSetup {
-    files: Files,
+    files: FdLimits,
     credentials: Credentials,
     ticket: FileTicket,
     validity_table: Arc<ValidityTable>,
@@ -318,7 +318,7 @@ async fn run(dir: DataDir, listener: std::net::TcpListener, engine: Engine, setu
         engine,
         credentials,
         ticket,
-        members: Semaphore::new(files.conns),
+        conn_slots: Semaphore::new(files.conns),
         newcomers: Newcomers::beside(files.conns),
         not_accepting_since: Cell::new(None),
         node: RefCell::new(Node::new(id, recovered)),
@@ -326,13 +326,13 @@ async fn run(dir: DataDir, listener: std::net::TcpListener, engine: Engine, setu
         validity_table,
         control,
         conns: RefCell::default(),
-        owed: Rc::default(),
+        unsent: Rc::default(),
         next_conn: Cell::new(1),
         links: RefCell::default(),
-        lost: RefCell::default(),
+        failed_links: RefCell::default(),
         table: RefCell::default(),
         served: RefCell::default(),
-        has_list: Notify::new(),
+        access_list_ready: Notify::new(),
         renewals: Cell::new(0),
         // The masters have just registered the store.
         leased_until: Cell::new(now()),
@@ -357,11 +357,11 @@ async fn run(dir: DataDir, listener: std::net::TcpListener, engine: Engine, setu
                 shard
                     .feed(Input::StoresLost(stores.iter().filter(|s| s.given_up).map(|s| s.store).collect()));
                 let table = stores.into_iter().map(|s| (s.store, (s.addr, s.server))).collect();
-                outgoing::end_moved(&shard, &table);
+                outgoing::close_moved(&shard, &table);
                 *shard.table.borrow_mut() = table;
                 shard.table_changed.notify_waiters();
             }
-            ToShard::Access(list) => shard.serve_only(list.into()),
+            ToShard::Access(list) => shard.apply_access_list(list.into()),
             ToShard::TrustEnded => {
                 let own = shard.credentials.get();
                 let is_trusted = |by: &PublicKey| own.as_ref().is_none_or(|own| own.trusts(by));
@@ -391,8 +391,8 @@ fn report(
     strips: impl Iterator<Item = ReportedStrip>,
     tombstone_of: impl Fn(ChunkHandle) -> Epoch,
 ) -> StoreRequest {
-    let (chunks, is_all) = some_of(chunks);
-    let (strips, last) = some_of(strips);
+    let (chunks, is_all) = take_page(chunks);
+    let (strips, last) = take_page(strips);
     let removals = Late(strips.iter().filter_map(|held| held.removal(tombstone_of(held.strip))).collect());
     match chunks.is_empty() && !strips.is_empty() {
         true => StoreRequest::ReportStrips { uuid, strips, cluster, last, removals },
@@ -401,7 +401,7 @@ fn report(
 }
 
 /// As many of these chunks or strips as fit into one message, and whether that is all of them.
-fn some_of<T>(mut held: impl Iterator<Item = T>) -> (Vec<T>, bool) {
+fn take_page<T>(mut held: impl Iterator<Item = T>) -> (Vec<T>, bool) {
     let some = held.by_ref().take(REPORTED_CHUNKS_MAX).collect();
     (some, held.next().is_none())
 }
@@ -412,13 +412,13 @@ impl Shard {
     }
 
     /// Applies a new access list, and closes the connections of callers that were removed.
-    fn serve_only(&self, served: ServedCallers) {
+    fn apply_access_list(&self, served: ServedCallers) {
         let mut current = self.served.borrow_mut();
         if let Some(earlier) = &*current {
-            self.end_conns(|conn| conn.identity.get().is_some_and(|who| served.ends(earlier, &who)));
+            self.end_conns(|conn| conn.identity.get().is_some_and(|who| served.revokes(earlier, &who)));
         }
         *current = Some(served);
-        self.has_list.notify_one();
+        self.access_list_ready.notify_one();
     }
 
     /// Closes the incoming connections that match the predicate.
@@ -444,7 +444,7 @@ impl Shard {
 
     /// Requests a new table of stores and the access list at once.
     pub fn table_is_stale(&self) {
-        self.tell(FromShard::TableStale);
+        self.send_to_control(FromShard::TableStale);
     }
 
     fn report(&self) -> Report {
@@ -463,12 +463,12 @@ impl Shard {
     }
 
     /// Remembers a request that took long and is answered now.
-    fn remember_slow(&self, began: Began) {
+    fn remember_slow(&self, began: PendingRequest) {
         let took = began.at.elapsed();
         let received = now() - Span(took.as_nanos() as u64);
         let waited = began.request.and_then(|_| self.node.borrow().last_waited_for(began.handle));
         let last_replica = waited.map(|(last, since)| (last, since.since(received).0 / 1000));
-        self.counters.borrow_mut().slow.add(Slow { began, answered: began.at + took, last_replica });
+        self.counters.borrow_mut().slow.add(SlowEntry { began, answered: began.at + took, last_replica });
     }
 
     /// Passes an event to the node, and carries out what it requests.
@@ -480,8 +480,8 @@ impl Shard {
             node.deadline()
         };
         for output in &out {
-            if let Output::Validity(post) = output {
-                self.validity_table.post(*post);
+            if let Output::Validity(update) = output {
+                self.validity_table.apply(*update);
             }
         }
         for output in out {
@@ -507,7 +507,7 @@ impl Shard {
                     let len = data.iter().map(|d| d.len()).sum();
                     let began = queue.answered(request);
                     self.counters.borrow_mut().on_reply(&msg, len, began.map(|began| began.at));
-                    if let Some(began) = began.filter(|began| began.at.elapsed() >= SLOW) {
+                    if let Some(began) = began.filter(|began| began.at.elapsed() >= SLOW_THRESHOLD) {
                         self.remember_slow(began);
                     }
                     queue.push(self.frame(request, &msg, len), data);
@@ -519,21 +519,21 @@ impl Shard {
             }
             Output::Master(ask) => {
                 self.counters.borrow_mut().on_query(&ask.kind);
-                self.tell(FromShard::Query(ask))
+                self.send_to_control(FromShard::Query(ask))
             }
             Output::Renewed(renewed) => {
                 self.on_renewed(renewed.until);
-                self.tell(FromShard::Lease(LeaseNews::Renewed(renewed)))
+                self.send_to_control(FromShard::Lease(LeaseEvent::Renewed(renewed)))
             }
-            Output::SessionOver(session) => self.tell(FromShard::Lease(LeaseNews::Over(session))),
-            Output::Failed(why) => self.tell(FromShard::Failed(why)),
+            Output::SessionOver(session) => self.send_to_control(FromShard::Lease(LeaseEvent::Over(session))),
+            Output::Failed(why) => self.send_to_control(FromShard::Failed(why)),
             // `feed` has already applied these updates, before all other outputs.
             Output::Validity(_) => {}
             Output::Disk(op) => {
                 self.disk_ops.borrow_mut().insert(op.token, now());
                 let shard = self.clone();
                 tokio::task::spawn_local(async move {
-                    if crate::io::disk::may_wait(&op) {
+                    if crate::io::disk::may_be_slow(&op) {
                         shard.disk_ops.borrow_mut().remove(&op.token);
                     }
                     let consequence = match op.kind {
@@ -560,7 +560,7 @@ impl Shard {
         wire::with_snapshot(frame, self.node.borrow().snapshot())
     }
 
-    fn tell(&self, message: FromShard) {
+    fn send_to_control(&self, message: FromShard) {
         // The control thread ends only with the process.
         let _ = self.control.send(message);
     }

@@ -53,10 +53,10 @@ impl Chunks {
         let fork = self.get(to);
         // Below the horizon the fork's tombstone may have been dropped. The masters cannot be asked, since they do not
         // know a fork before all replicas have created it.
-        let is_over = cx.tombstones.contains(to) || cx.tombstones.may_be_forgotten(to) && fork.is_none();
+        let is_deleted = cx.tombstones.contains(to) || cx.tombstones.is_below_horizon(to) && fork.is_none();
         ForkTarget {
             length: fork.filter(|fork| !fork.is_placeholder()).map(|fork| fork.state.length as u64),
-            is_over,
+            is_deleted,
         }
     }
 
@@ -146,13 +146,13 @@ impl Chunks {
     }
 
     /// The chunks whose validity tokens no longer hold.
-    pub fn take_touched(&mut self) -> impl Iterator<Item = ChunkHandle> {
-        self.changes.take_touched()
+    pub fn take_invalidated(&mut self) -> impl Iterator<Item = ChunkHandle> {
+        self.changes.take_invalidated()
     }
 
-    /// See `Changes::unwritten`.
-    pub fn unwritten(&self) -> impl Iterator<Item = &Replica> {
-        self.changes.unwritten().filter_map(|handle| self.get(handle))
+    /// See `Changes::dirty`.
+    pub fn dirty(&self) -> impl Iterator<Item = &Replica> {
+        self.changes.dirty().filter_map(|handle| self.get(handle))
     }
 
     /// See `Changes::freeze`.

@@ -112,13 +112,13 @@ pub(crate) struct WorkLists {
     pub corrupt: BTreeSet<ChunkHandle>,
     /// Chunks that an earlier process found corrupt. Perhaps only a read had failed, so they are reported only if this
     /// process finds the same.
-    pub corrupt_before: BTreeSet<ChunkHandle>,
+    pub corrupt_before_restart: BTreeSet<ChunkHandle>,
 }
 
 impl WorkLists {
     /// Whether the copy of a chunk was found corrupt, by this process or an earlier one.
     pub fn is_corrupt(&self, handle: ChunkHandle) -> bool {
-        self.corrupt.contains(&handle) || self.corrupt_before.contains(&handle)
+        self.corrupt.contains(&handle) || self.corrupt_before_restart.contains(&handle)
     }
 }
 
@@ -163,23 +163,23 @@ impl Context {
     }
 
     /// The lease, if it still holds.
-    pub fn in_session(&self) -> Option<SessionId> {
+    pub fn current_lease(&self) -> Option<SessionId> {
         self.lease.held_at(self.now)
     }
 
     /// Records the number of a snapshot that the masters or another store have reported.
-    pub fn snapshot_taken(&mut self, number: u64) {
+    pub fn observe_snapshot(&mut self, number: u64) {
         self.snapshot = self.snapshot.max(number);
     }
 
     /// Whether the chunk was created before this process registered.
-    pub fn is_older(&self, handle: ChunkHandle) -> bool {
+    pub fn predates_process(&self, handle: ChunkHandle) -> bool {
         self.first_chunk.is_some_and(|first| handle < first)
     }
 
     /// Whether a chunk of which this store has neither data nor a tombstone was never here before.
     pub fn is_new(&self, handle: ChunkHandle) -> bool {
-        !self.is_older(handle) && !self.tombstones.may_be_forgotten(handle) || Mutant::LedAsNew.on()
+        !self.predates_process(handle) && !self.tombstones.is_below_horizon(handle) || Mutant::LedAsNew.on()
     }
 
     /// Whether a write may still create this chunk, of which the store has nothing yet.
@@ -216,7 +216,7 @@ impl Context {
     /// if it does not have the chunk.
     pub fn refuse_apply(&mut self, to: StoreId, handle: ChunkHandle, state: Option<&ChunkState>, code: Code) {
         let (known, applied) = state.map_or((Epoch(0), Serial(0)), |s| (s.config.epoch, s.last_point().1));
-        let epoch = known.max(self.tombstones.of(handle));
+        let epoch = known.max(self.tombstones.min_epoch(handle));
         self.send(to, Peer::ApplyRefused { handle, epoch, applied, code });
     }
 }

@@ -54,22 +54,22 @@ impl Node {
     pub fn new(id: StoreId, mut recovered: Recovered) -> Node {
         let chunks = Chunks::recovered(recovered.chunks);
         let is_note = |handle: &ChunkHandle, epoch: &mut Epoch| {
-            chunks.get(*handle).is_some_and(|chunk| chunk.corruption_note() == Some(*epoch))
+            chunks.get(*handle).is_some_and(|chunk| chunk.corruption_marker() == Some(*epoch))
         };
         let corrupt: BTreeSet<_> =
             recovered.tombstones.extract_if(.., is_note).map(|(handle, _)| handle).collect();
         let upkeep = Upkeep {
             checkpoint: Checkpoint::new(recovered.checkpoint),
-            mover: Mover::recovered(recovered.of_older, &chunks),
+            mover: Mover::recovered(recovered.pinned_blocks, &chunks),
             scrub: Scrub::recovered(&corrupt),
             inventory: Inventory::default(),
         };
         let mut cx =
             Context::new(id, recovered.store, Tombstones::recovered(recovered.tombstones, recovered.horizon));
-        cx.lists.corrupt_before = corrupt;
+        cx.lists.corrupt_before_restart = corrupt;
         for chunk in chunks.iter().filter(|chunk| chunk.state.answers.len() > CHUNK_CLIENTS_MAX) {
             // The clients' idle times are unknown after a restart, so they count from the first step.
-            cx.timers.set(Time(0), Timer::Forget(chunk.handle()));
+            cx.timers.set(Time(0), Timer::ExpireClients(chunk.handle()));
         }
         Node {
             chunks,
@@ -91,12 +91,18 @@ impl Node {
         self.cx.out = std::mem::take(out);
         match input {
             Input::Client { conn, request, epoch, snapshot, msg, data } => {
-                self.client(ClientRequest { reply_to: ReplyTo(conn, request), epoch, snapshot, msg, data })
+                self.on_client_request(ClientRequest {
+                    reply_to: ReplyTo(conn, request),
+                    epoch,
+                    snapshot,
+                    msg,
+                    data,
+                })
             }
             Input::Peer { from, snapshot, msg, data } => {
                 self.cx.peers.unreachable.remove(&from);
-                self.cx.snapshot_taken(snapshot);
-                self.peer(from, msg, data)
+                self.cx.observe_snapshot(snapshot);
+                self.on_peer_message(from, msg, data)
             }
             Input::PeerReset { peer } => self.on_peer_reset(peer),
             Input::PeerUnreachable { peer } => self.on_peer_unreachable(peer),
@@ -197,7 +203,7 @@ impl Node {
             self.end_session();
             self.cx.out.push(Output::Failed(why));
         }
-        for handle in self.chunks.take_touched() {
+        for handle in self.chunks.take_invalidated() {
             self.cx.validity_tokens.clear(handle, &mut self.cx.out);
         }
     }
@@ -211,7 +217,7 @@ impl Node {
             match task {
                 Task::Resume(handle) => {
                     let waiting = chunks.open(handle).map(|mut replica| replica.chunk.take_waiting());
-                    waiting.into_iter().flatten().for_each(|request| self.client(request));
+                    waiting.into_iter().flatten().for_each(|request| self.on_client_request(request));
                 }
                 Task::AddFork { state, has_unsaved_checksums } => {
                     chunks.replace(Chunk::new(state), cx).chunk.has_unsaved_checksums = has_unsaved_checksums
@@ -241,11 +247,11 @@ impl Node {
     fn fire(&mut self, timer: Timer) {
         let Node { chunks, cx, .. } = self;
         match timer {
-            Timer::Answers(handle) => self.with_primary(handle, Primary::check_answers),
+            Timer::AckTimeout(handle) => self.with_primary(handle, Primary::check_ack_timeouts),
             Timer::IdleCommit(handle) => self.with_primary(handle, Primary::send_commit_point),
             Timer::FenceWait(handle) => self.with_primary(handle, Primary::on_fence_timer),
-            Timer::AskAgain(handle) => self.with_primary(handle, Primary::ask_again),
-            Timer::SendAgain(handle) => self.with_primary(handle, Primary::send_again_to_full),
+            Timer::RetryQuery(handle) => self.with_primary(handle, Primary::retry_after_refusal),
+            Timer::Retransmit(handle) => self.with_primary(handle, Primary::retransmit_to_full),
             Timer::PauseTimeout(handle) => self.with_primary(handle, Primary::on_pause_timeout),
             Timer::Corrupt(handle) => self.with_replica(handle, ReplicaMut::report_corrupt_again),
             // Refuse all waiting reads, so that the clients try other replicas. That includes reads that have
@@ -263,9 +269,9 @@ impl Node {
                 let target = to.map(|to| chunks.fork_target(to, cx)).unwrap_or_default();
                 self.with_primary(handle, |primary, chunk, cx| primary.continue_fork(chunk, target, cx));
             }
-            Timer::Forget(handle) => {
+            Timer::ExpireClients(handle) => {
                 let until = cx.take_idle_clients(handle);
-                self.with_replica(handle, |r, cx| r.chunk.forget_clients(until, cx));
+                self.with_replica(handle, |r, cx| r.chunk.expire_clients(until, cx));
             }
             Timer::Switch(handle) => self.with_primary(handle, Primary::on_switch_timer),
             Timer::Job(handle) => self.strips.on_job_timer(handle, chunks, cx),

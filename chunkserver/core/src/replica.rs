@@ -21,7 +21,7 @@ pub(crate) use changes::{Changes, Replicas};
 pub(crate) use chunk::{Chunk, ChunkMut};
 pub(crate) use fetch::FetchedFragment;
 pub(crate) use fork::ForkTarget;
-pub(crate) use primary::{Primary, remembered_answer};
+pub(crate) use primary::{Primary, cached_reply};
 
 use crate::context::{ClientRequest, Context};
 use crate::io::QueryKind;

@@ -14,14 +14,14 @@ const RETRY_MS: u64 = 2_000;
 /// Maximum delay before a failed store is reopened, in milliseconds.
 const RETRY_MS_MAX: u64 = 60_000;
 /// After a store has served for this long, in milliseconds, its next failure starts with `RETRY_MS` again.
-const SOUND_MS: u64 = 600_000;
+const BACKOFF_RESET_MS: u64 = 600_000;
 
 /// How long a starting server waits for unresponsive directories if another directory has recorded the
 /// server's uuid, in milliseconds.
-const NAMED_MS: u64 = 2_000;
+const DIR_TIMEOUT_WITH_UUID_MS: u64 = 2_000;
 /// The timeout for directories if none has recorded the server's uuid. A disk that has not answered by then counts as absent, so that the
 /// server's other stores can start.
-const AWAY_MS: u64 = 120_000;
+const DIR_TIMEOUT_MS: u64 = 120_000;
 
 /// The server that a data directory belongs to, as recorded in the directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,77 +51,76 @@ pub fn server_uuid(dirs: &[DirOwner]) -> Option<u128> {
 /// then take the late disk for one of another server, and place two replicas of a chunk on this one.
 pub fn wait_for_directories(answered: &[DirOwner], unanswered: usize, waited: Span) -> Option<Span> {
     let is_named = answered.iter().any(|dir| dir.server.is_some());
-    let limit = Span::from_ms(if is_named { NAMED_MS } else { AWAY_MS });
+    let limit = Span::from_ms(if is_named { DIR_TIMEOUT_WITH_UUID_MS } else { DIR_TIMEOUT_MS });
     (unanswered > 0 && waited < limit).then(|| Span(limit.0 - waited.0))
 }
 
 #[derive(Clone, Debug)]
-enum Standing {
+enum StoreStatus {
     /// The store is being opened for the first time.
-    Begins,
+    Opening,
     /// The store was opened at this time.
-    Serves(Time),
+    Serving(Time),
     /// The store has failed, for this reason.
-    Out(String),
+    Failed(String),
 }
 
 /// What the chunkserver must do after a store has failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Next {
+pub enum AfterFailure {
     /// The other stores continue, and the failed store is reopened after this delay.
-    Again(Span),
+    Reopen(Span),
     /// All stores of the server have failed, for these reasons, so the process ends.
-    End(Vec<String>),
+    Exit(Vec<String>),
 }
 
 /// The stores of a chunkserver. Each can fail without the others.
 #[derive(Clone, Debug)]
-pub struct Stores(Vec<(Standing, Span)>);
+pub struct Stores(Vec<(StoreStatus, Span)>);
 
 impl Stores {
     /// The state of this many stores, none of which is open yet.
     pub fn new(stores: usize) -> Stores {
-        Stores(vec![(Standing::Begins, Span(0)); stores])
+        Stores(vec![(StoreStatus::Opening, Span(0)); stores])
     }
 
     /// A store was opened.
-    pub fn serves(&mut self, store: usize, now: Time) {
-        self.0[store].0 = Standing::Serves(now);
+    pub fn on_opened(&mut self, store: usize, now: Time) {
+        self.0[store].0 = StoreStatus::Serving(now);
     }
 
     /// A store could not be opened, or has failed.
-    pub fn fails(&mut self, store: usize, why: String, now: Time) -> Next {
-        let (standing, pause) = &mut self.0[store];
-        let was_sound =
-            matches!(standing, Standing::Serves(since) if now.since(*since) >= Span::from_ms(SOUND_MS));
+    pub fn on_failed(&mut self, store: usize, why: String, now: Time) -> AfterFailure {
+        let (status, pause) = &mut self.0[store];
+        let was_sound = matches!(status, StoreStatus::Serving(since) if now.since(*since) >= Span::from_ms(BACKOFF_RESET_MS));
         let longer = if was_sound { Span(0) } else { Span(pause.0 * 2) };
         *pause = longer.clamp(Span::from_ms(RETRY_MS), Span::from_ms(RETRY_MS_MAX));
-        *standing = Standing::Out(why);
-        let again = Next::Again(*pause);
-        let out = |(standing, _): &(Standing, Span)| match standing {
-            Standing::Out(why) => Some(why.clone()),
+        *status = StoreStatus::Failed(why);
+        let again = AfterFailure::Reopen(*pause);
+        let out = |(status, _): &(StoreStatus, Span)| match status {
+            StoreStatus::Failed(why) => Some(why.clone()),
             _ => None,
         };
-        self.0.iter().map(out).collect::<Option<Vec<String>>>().map_or(again, Next::End)
+        self.0.iter().map(out).collect::<Option<Vec<String>>>().map_or(again, AfterFailure::Exit)
     }
 }
 
 /// Limits how often a lasting condition is logged.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Reminder(Option<(Time, Span)>);
+pub struct LogThrottle(Option<(Time, Span)>);
 
 /// Pause before a lasting condition is logged again, in milliseconds. It doubles each time.
-const AGAIN_MS: u64 = 10_000;
+const LOG_INTERVAL_MS: u64 = 10_000;
 /// Maximum interval between log messages about a lasting condition, in milliseconds.
-const AGAIN_MS_MAX: u64 = 600_000;
+const LOG_INTERVAL_MS_MAX: u64 = 600_000;
 
-impl Reminder {
+impl LogThrottle {
     /// Called while the condition holds. Returns whether to log it now.
     pub fn is_due(&mut self, now: Time) -> bool {
         let pause = match self.0 {
             Some((at, _)) if now < at => return false,
-            Some((_, pause)) => Span(pause.0 * 2).min(Span::from_ms(AGAIN_MS_MAX)),
-            None => Span::from_ms(AGAIN_MS),
+            Some((_, pause)) => Span(pause.0 * 2).min(Span::from_ms(LOG_INTERVAL_MS_MAX)),
+            None => Span::from_ms(LOG_INTERVAL_MS),
         };
         self.0 = Some((now + pause, pause));
         true
@@ -177,26 +176,26 @@ mod tests {
     fn a_failed_store_is_opened_again_at_growing_intervals() {
         let mut stores = Stores::new(3);
         let at = |s: u64| Time(s * 1_000_000_000);
-        (0..3).for_each(|n| stores.serves(n, at(0)));
-        let mut fails = |s, store: usize| stores.fails(store, format!("disk {store}"), at(s));
-        let pauses: Vec<Next> = (1..8).map(|s| fails(s, 1)).collect();
-        let again = |s: u64| Next::Again(Span::from_ms(s * 1000));
+        (0..3).for_each(|n| stores.on_opened(n, at(0)));
+        let mut fails = |s, store: usize| stores.on_failed(store, format!("disk {store}"), at(s));
+        let pauses: Vec<AfterFailure> = (1..8).map(|s| fails(s, 1)).collect();
+        let again = |s: u64| AfterFailure::Reopen(Span::from_ms(s * 1000));
         assert_eq!(pauses, [2, 4, 8, 16, 32, 60, 60].map(again));
-        stores.serves(1, at(100));
-        assert_eq!(stores.fails(1, "again".into(), at(110)), again(60), "it did not last");
-        stores.serves(1, at(200));
-        assert_eq!(stores.fails(1, "disk 1".into(), at(900)), again(2), "it served for long");
-        assert_eq!(stores.fails(0, "disk 0".into(), at(900)), again(2));
+        stores.on_opened(1, at(100));
+        assert_eq!(stores.on_failed(1, "again".into(), at(110)), again(60), "it did not last");
+        stores.on_opened(1, at(200));
+        assert_eq!(stores.on_failed(1, "disk 1".into(), at(900)), again(2), "it served for long");
+        assert_eq!(stores.on_failed(0, "disk 0".into(), at(900)), again(2));
         let end = ["disk 0", "disk 1", "disk 2"].map(String::from).to_vec();
-        assert_eq!(stores.fails(2, "disk 2".into(), at(900)), Next::End(end));
+        assert_eq!(stores.on_failed(2, "disk 2".into(), at(900)), AfterFailure::Exit(end));
     }
 
     #[test]
     fn a_lasting_condition_is_logged_at_once_and_then_ever_more_rarely() {
-        let mut reminder = Reminder::default();
+        let mut reminder = LogThrottle::default();
         let at = |s: u64| Time(s * 1_000_000_000);
-        let said: Vec<u64> = (0..2000).filter(|s| reminder.is_due(at(*s))).collect();
-        assert_eq!(said, [0, 10, 30, 70, 150, 310, 630, 1230, 1830]);
+        let logged: Vec<u64> = (0..2000).filter(|s| reminder.is_due(at(*s))).collect();
+        assert_eq!(logged, [0, 10, 30, 70, 150, 310, 630, 1230, 1830]);
         reminder.reset();
         assert!(reminder.is_due(at(2000)));
     }
@@ -205,12 +204,12 @@ mod tests {
     fn a_server_whose_only_store_cannot_be_opened_ends_at_once() {
         let mut stores = Stores::new(1);
         assert_eq!(
-            stores.fails(0, "no such directory".into(), Time(0)),
-            Next::End(vec!["no such directory".into()])
+            stores.on_failed(0, "no such directory".into(), Time(0)),
+            AfterFailure::Exit(vec!["no such directory".into()])
         );
         let mut stores = Stores::new(2);
         assert!(
-            matches!(stores.fails(0, "not mounted".into(), Time(0)), Next::Again(_)),
+            matches!(stores.on_failed(0, "not mounted".into(), Time(0)), AfterFailure::Reopen(_)),
             "the other one may open"
         );
     }

@@ -15,7 +15,7 @@ mod reports;
 use crate::chunks::Chunks;
 use crate::context::{ClientRequest, Context, Timer};
 use crate::store::alloc::Blocks;
-use crate::store::read::{ReadResult, one_piece};
+use crate::store::read::{ReadResult, join_pieces};
 use build::{Build, label_message};
 use bytes::Bytes;
 use common::wire::chunk_chunk::{Answers, Peer};
@@ -24,9 +24,9 @@ use common::wire::client_chunk::ClientChunk;
 use common::wire::strips::{BuildSource, CodedConfig, JobPart, JobReport, JobRole, StripMessage};
 use common::wire::{ChunkConfig, Piece};
 use common::{ChunkHandle, Code, Epoch, Refusal, StoreId};
-use conversion::{Conversion, Lead};
-use gather::{GatherFor, Gathers, Sources, StripRange, own_strip};
-use memberships::{Memberships, own_member_strip};
+use conversion::{Conversion, PrimaryJob};
+use gather::{GatherFor, Gathers, Sources, StripRange, local_strip};
+use memberships::{Memberships, assigned_strip};
 use reads::{ClientReads, ReadRequest};
 use reports::Reports;
 use std::collections::{BTreeMap, VecDeque};
@@ -45,26 +45,26 @@ pub(crate) struct Strips {
     gathers: Gathers,
     reports: Reports,
     /// Messages of this store to itself: the primary of a conversion may get a strip, too.
-    to_itself: VecDeque<(StripMessage, Bytes)>,
+    loopback: VecDeque<(StripMessage, Bytes)>,
 }
 
 /// The parts of the node that a conversion or build borrows.
-struct Env<'a> {
+struct JobContext<'a> {
     gathers: &'a mut Gathers,
     reports: &'a mut Reports,
-    to_itself: &'a mut VecDeque<(StripMessage, Bytes)>,
+    loopback: &'a mut VecDeque<(StripMessage, Bytes)>,
     chunks: &'a mut Chunks,
     cx: &'a mut Context,
 }
 
-impl Env<'_> {
+impl JobContext<'_> {
     fn send(&mut self, to: StoreId, message: StripMessage) {
         self.send_data(to, message, Bytes::new());
     }
 
     fn send_data(&mut self, to: StoreId, message: StripMessage, data: Bytes) {
         match to == self.cx.id {
-            true => self.to_itself.push_back((message, data)),
+            true => self.loopback.push_back((message, data)),
             false => self.cx.send_data(
                 to,
                 Peer::Strips(message),
@@ -76,10 +76,10 @@ impl Env<'_> {
 
 /// Starts this store's takeover as the primary of a replicated chunk. Returns whether it is complete in this
 /// epoch.
-fn take_over(handle: ChunkHandle, epoch: Epoch, Env { chunks, cx, .. }: &mut Env) -> bool {
-    cx.tombstones.of(handle) <= epoch
-        && cx.in_session().is_some()
-        && chunks.open_or_placeholder(handle).lead(epoch, cx)
+fn take_over(handle: ChunkHandle, epoch: Epoch, JobContext { chunks, cx, .. }: &mut JobContext) -> bool {
+    cx.tombstones.min_epoch(handle) <= epoch
+        && cx.current_lease().is_some()
+        && chunks.open_or_placeholder(handle).ensure_primary(epoch, cx)
 }
 
 impl Strips {
@@ -89,17 +89,17 @@ impl Strips {
         handle: ChunkHandle,
         chunks: &mut Chunks,
         cx: &mut Context,
-        handler: impl FnOnce(Option<&mut Conversion>, Option<&mut Build>, &mut Env),
+        handler: impl FnOnce(Option<&mut Conversion>, Option<&mut Build>, &mut JobContext),
     ) {
-        let Strips { conversions, builds, gathers, reports, to_itself, .. } = self;
-        let mut env = Env { gathers, reports, to_itself, chunks, cx };
+        let Strips { conversions, builds, gathers, reports, loopback, .. } = self;
+        let mut env = JobContext { gathers, reports, loopback, chunks, cx };
         handler(conversions.get_mut(&handle), builds.get_mut(&handle), &mut env);
     }
 
     /// Dispatches one loopback message or completed gather. Returns false if there was none. The node calls
     /// this in a loop.
     pub fn deliver(&mut self, chunks: &mut Chunks, cx: &mut Context) -> bool {
-        if let Some((message, data)) = self.to_itself.pop_front() {
+        if let Some((message, data)) = self.loopback.pop_front() {
             self.on_message(cx.id, message, data, chunks, cx);
             return true;
         }
@@ -114,7 +114,7 @@ impl Strips {
                 self.reads.on_gathered(number, ended, &mut self.gathers, chunks, cx)
             }
             GatherFor::Peer(to, nonce) => {
-                let read = ended.result.map(|parts| parts.wanted(range));
+                let read = ended.result.map(|parts| parts.into_range(range));
                 send_range(to, nonce, range.strip, read, cx)
             }
             GatherFor::Label => self.with_job(handle, chunks, cx, |conversion, _, env| {
@@ -134,7 +134,7 @@ impl Strips {
     // --- clients and masters ---------------------------------------------------------------
 
     /// Answers a request if it is for a coded chunk that this store serves. Otherwise returns it.
-    pub fn client(
+    pub fn on_client_request(
         &mut self,
         request: ClientRequest,
         chunks: &Chunks,
@@ -143,7 +143,7 @@ impl Strips {
         let Some(config) = self.memberships.get(request.handle(), request.epoch, cx) else {
             return Some(request);
         };
-        if own_member_strip(config, chunks, cx).is_none() {
+        if assigned_strip(config, chunks, cx).is_none() {
             let position = config.stores.iter().position(|store| *store == cx.id).expect("it is a member");
             self.reports.missing(config.handle.strip(position), cx);
         }
@@ -157,7 +157,7 @@ impl Strips {
             }
             ClientChunk::ReadStrip { offset, len, .. } => {
                 let read = ReadRequest { reply_to: request.reply_to, offset, len };
-                self.reads.begin_own(read, config, &mut self.gathers, chunks, cx)
+                self.reads.begin_local_strip(read, config, &mut self.gathers, chunks, cx)
             }
             _ => self.memberships.answer(&config.clone(), request, chunks, cx),
         }
@@ -201,8 +201,10 @@ impl Strips {
         let mut conversions = std::mem::take(&mut self.conversions);
         let mut builds = std::mem::take(&mut self.builds);
         for JobPart { handle, epoch, role } in parts {
-            let (code, lead) = match role {
-                JobRole::Convert { code, witness, are_built } => (code, Some(Lead { witness, are_built })),
+            let (code, primary_job) = match role {
+                JobRole::Convert { code, witness, are_built } => {
+                    (code, Some(PrimaryJob { witness, are_built }))
+                }
                 JobRole::Witness { code } => (code, None),
                 JobRole::Build { position, stores, source, is_urgent } => {
                     let built = position.map_or(handle, |position| handle.strip(position.into()));
@@ -224,7 +226,7 @@ impl Strips {
             };
             let known = conversions.remove(&handle).filter(|conversion| conversion.epoch() == epoch);
             let mut conversion = known.unwrap_or_else(|| Conversion::new(handle, epoch, code));
-            conversion.set_lead(lead);
+            conversion.set_primary_job(primary_job);
             self.conversions.insert(handle, conversion);
         }
         builds.into_values().for_each(|mut build| build.free_blocks(cx));
@@ -285,7 +287,7 @@ impl Strips {
             StripMessage::Read { strip, label, nonce, offset, len } => {
                 // Strips never change, so this needs no lease. The store that asks has the right to serve the chunk.
                 let converting = self.conversions.get(&strip.chunk()).and_then(Conversion::label);
-                let found = match own_strip(chunks, strip, label).and_then(|own| own.label.as_deref()) {
+                let found = match local_strip(chunks, strip, label).and_then(|own| own.label.as_deref()) {
                     Some(own) => Some((own, Sources::Only(cx.id))),
                     None => converting
                         .filter(|own| own.epoch == label && strip.position() < Some(own.code.strips()))
@@ -318,7 +320,7 @@ impl Strips {
                     let converting =
                         conversion.and_then(|conversion| conversion.label()).filter(|own| own.epoch == label);
                     let of_replica = converting.zip(env.chunks.get(handle).map(|replica| &*replica.state));
-                    let strip = handle.strips().find_map(|strip| own_strip(env.chunks, strip, label));
+                    let strip = handle.strips().find_map(|strip| local_strip(env.chunks, strip, label));
                     let found = of_replica.or(strip.and_then(|strip| Some((strip.label.as_deref()?, strip))));
                     if let Some((message, data)) =
                         found.and_then(|(label, state)| label_message(handle, label, state))
@@ -349,7 +351,7 @@ impl Strips {
         chunks: &Chunks,
         cx: &mut Context,
     ) {
-        self.gathers.on_data(cx.id, number, position, read.map(one_piece), chunks, cx);
+        self.gathers.on_data(cx.id, number, position, read.map(join_pieces), chunks, cx);
     }
 
     /// Handles the timeout of a gather.

@@ -12,7 +12,7 @@ mod trim;
 mod write_back;
 
 pub(crate) use checkpoint::Checkpoint;
-pub(crate) use inventory::{Answer, Inventory};
+pub(crate) use inventory::{Inventory, ReplyId};
 pub(crate) use mover::Mover;
 pub(crate) use scrub::Scrub;
 

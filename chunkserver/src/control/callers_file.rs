@@ -2,8 +2,8 @@
 //! stores report the list to them, so that certificates revoked since then stay revoked.
 
 use crate::control::certificate::in_data_directories;
-use crate::control::{ASK_LIMIT, Server, ask};
-use crate::directory::write_small;
+use crate::control::{REQUEST_TIMEOUT, Server, ask};
+use crate::directory::write_atomically;
 use common::wire::access::{AccessList, REPORTED_MEMBERS_MAX};
 use common::wire::chunk_master::StoreRequest;
 use common::{ClientNumber, ServerId};
@@ -52,7 +52,7 @@ impl KnownCallers {
 /// Writes the list to all data directories.
 pub async fn save(server: &Server, callers: KnownCallers) -> anyhow::Result<()> {
     let text = toml::to_string(&callers)?;
-    in_data_directories(server, move |dir| write_small(dir, FILE, &text)).await
+    in_data_directories(server, move |dir| write_atomically(dir, FILE, &text)).await
 }
 
 /// Sends this server's latest access list to masters that are being recovered.
@@ -67,7 +67,7 @@ pub async fn report(server: &Server, uuid: u128) {
         None => in_data_directories(server, read).await.ok(),
     };
     for part in latest.iter().flat_map(|latest| latest.reports(uuid)) {
-        if let Err(error) = ask(&server.sessions, &part, ASK_LIMIT).await {
+        if let Err(error) = ask(&server.lease_conn, &part, REQUEST_TIMEOUT).await {
             tracing::warn!(%error, "the recovered masters do not know which members were removed: compare `cairn admin certs`");
             return;
         }

@@ -1,11 +1,11 @@
 //! Follows rotations of the certificate authority. The server gets a certificate of the new authority as soon as there is one,
 //! and ends trust in the earlier one after the masters have done so.
 
-use crate::control::{ASK_LIMIT, Server, callers_file, enrolment};
+use crate::control::{REQUEST_TIMEOUT, Server, callers_file, enrolment};
 use crate::directory::credential::{self, CredentialCopy, CredentialText};
 use crate::now;
 use anyhow::{Context, anyhow, bail, ensure};
-use chunkserver_core::server::Reminder;
+use chunkserver_core::server::LogThrottle;
 use common::PublicKey;
 use common::wire::access::{AccessReply, AccessRequest};
 use common::wire::client_master::{MasterReply, MasterRequest};
@@ -18,18 +18,18 @@ use tokio::task::JoinSet;
 /// Interval between checks of the certificate while the masters report no change.
 pub const PERIOD: Duration = Duration::from_secs(3600);
 /// Pause before another attempt.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Data directories that take longer than this are left out.
-const DISK_LIMIT: Duration = Duration::from_secs(2);
+const DISK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The masters compare their state with their certificates once a second. After this time, all of them trust a new
 /// authority, and after a rotation all masters and stores show new certificates.
-const SETTLE: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 3000 });
+const PROPAGATION_DELAY: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 3000 });
 
 /// When the masters report a change, saves the list of callers, and renews the server's certificate or gets its first
 /// one. Runs until the server ends.
 pub async fn follow(server: &Server) -> Infallible {
-    let (mut problem, mut saved) = (Reminder::default(), None);
-    if server.own.copy().is_some() {
+    let (mut problem, mut saved) = (LogThrottle::default(), None);
+    if server.credential.copy().is_some() {
         // Wait for the first access list, which comes with the first lease.
         server.access_changed.notified().await;
     }
@@ -41,9 +41,9 @@ pub async fn follow(server: &Server) -> Infallible {
                 Err(error) => tracing::warn!(%error, "cannot save the list of members"),
             }
         }
-        let done = match server.own.copy() {
+        let done = match server.credential.copy() {
             Some(copy) => renew(server, &copy).await.map(|()| PERIOD),
-            None => enrolment::look(server).await,
+            None => enrolment::poll(server).await,
         };
         let pause = match done {
             Ok(pause) => {
@@ -53,12 +53,12 @@ pub async fn follow(server: &Server) -> Infallible {
             Err(error) => {
                 if problem.is_due(now()) {
                     let error = format!("{error:#}");
-                    match server.own.copy() {
+                    match server.credential.copy() {
                         Some(_) => tracing::warn!(%error, "cannot renew the certificate: trying again"),
                         None => tracing::error!(%error, "this chunkserver gets no certificate: trying again"),
                     }
                 }
-                PAUSE
+                RETRY_PAUSE
             }
         };
         // The result does not matter: either way, the masters are asked again.
@@ -85,12 +85,12 @@ pub async fn renew(server: &Server, copy: &CredentialCopy) -> anyhow::Result<()>
     } else {
         // The masters may not accept certificates of the new authority yet, but clients may already have some.
         let shown = copy.earlier.as_ref().unwrap_or(&copy.latest);
-        server.own.to_others.set(with(shown, &both, None)?.credential);
+        server.credential.to_others.set(with_authorities(shown, &both, None)?.credential);
     }
-    tokio::time::sleep(SETTLE).await;
+    tokio::time::sleep(PROPAGATION_DELAY).await;
     replace(server, renewed(copy, &trusted, &der, is_over)?).await?;
     if is_over {
-        server.own.end_trust();
+        server.credential.end_trust();
     }
     tracing::info!(is_over, "this chunkserver has a certificate of the latest authority");
     Ok(())
@@ -99,7 +99,8 @@ pub async fn renew(server: &Server, copy: &CredentialCopy) -> anyhow::Result<()>
 /// A certificate for the server's key, and the authorities that the masters trust.
 async fn certify(server: &Server) -> anyhow::Result<(Vec<u8>, Vec<String>)> {
     let request = MasterRequest::Access(AccessRequest::Certify);
-    let reply: MasterReply = server.masters.ask(&request, Wait::Short, Instant::now() + ASK_LIMIT).await?;
+    let reply: MasterReply =
+        server.masters.ask(&request, Wait::Short, Instant::now() + REQUEST_TIMEOUT).await?;
     match reply {
         MasterReply::Access(AccessReply::Certificate { der, authorities, .. }) => {
             Ok((der, authorities.iter().map(PublicKey::to_string).collect()))
@@ -118,12 +119,16 @@ fn renewed(
     is_over: bool,
 ) -> anyhow::Result<CredentialCopy> {
     let earlier = copy.earlier.as_ref().unwrap_or(&copy.latest);
-    let earlier = if is_over { None } else { Some(with(earlier, trusted, None)?) };
-    Ok(CredentialCopy { latest: with(&copy.latest, trusted, Some(der))?, earlier, written: None })
+    let earlier = if is_over { None } else { Some(with_authorities(earlier, trusted, None)?) };
+    Ok(CredentialCopy { latest: with_authorities(&copy.latest, trusted, Some(der))?, earlier, written: None })
 }
 
 /// A copy of the credential file with these trusted authorities, and with the certificate `der` if given.
-fn with(of: &CredentialText, trusted: &[String], der: Option<&[u8]>) -> anyhow::Result<CredentialText> {
+fn with_authorities(
+    of: &CredentialText,
+    trusted: &[String],
+    der: Option<&[u8]>,
+) -> anyhow::Result<CredentialText> {
     let file = CredentialFile::parse(&of.text).map_err(anyhow::Error::msg)?;
     let text = toml::to_string(&file.renewed(trusted.to_vec(), der)).context("encode the credential")?;
     CredentialText::parse(text).map_err(|why| anyhow!("the masters' certificate is unusable: {why}"))
@@ -132,10 +137,10 @@ fn with(of: &CredentialText, trusted: &[String], der: Option<&[u8]>) -> anyhow::
 /// Saves a credential, and then uses it.
 pub async fn replace(server: &Server, copy: CredentialCopy) -> anyhow::Result<()> {
     save(server, &copy).await?;
-    server.own.set(copy);
+    server.credential.set(copy);
     // The masters see the new certificate only on new connections.
     server.masters.reconnect();
-    server.sessions.reconnect();
+    server.lease_conn.reconnect();
     Ok(())
 }
 
@@ -161,7 +166,7 @@ pub async fn in_data_directories<T: Send + 'static>(
         });
     }
     let (mut first, mut last) = (None, anyhow!("no data directory answers"));
-    let until = tokio::time::Instant::now() + DISK_LIMIT;
+    let until = tokio::time::Instant::now() + DISK_TIMEOUT;
     while let Ok(Some(done)) = tokio::time::timeout_at(until, all.join_next()).await {
         match done.map_err(anyhow::Error::from).flatten() {
             Ok(result) => first = first.or(Some(result)),

@@ -1,7 +1,7 @@
 //! Reports a store's label to the masters, and its host, directory and device, so that administrators can
 //! find the disk.
 
-use crate::control::{ASK_LIMIT, ask, rules};
+use crate::control::{REQUEST_TIMEOUT, ask, fetch_rules};
 use crate::directory::Meta;
 use common::limits::{NAME_BYTES_MAX, TEXT_BYTES_MAX};
 use common::wire::chunk_master::{StoreDetails, StoreReply, StoreRequest};
@@ -22,15 +22,16 @@ const LABEL_PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// Sends the details once. Masters of earlier builds do not understand the request, so this asks for their
 /// state machine version first.
-pub async fn tell(masters: &Masters, meta: &Meta, dir: &Path) {
+pub async fn report(masters: &Masters, meta: &Meta, dir: &Path) {
     let Ok(uuid) = u128::from_str_radix(&meta.uuid, 16) else { return };
-    let request = StoreRequest::Details { uuid, incarnation: meta.incarnation, details: of(dir) };
+    let request =
+        StoreRequest::Details { uuid, incarnation: meta.incarnation, details: collect_details(dir) };
     let mut pause = RETRY_PAUSE_MIN;
     loop {
-        let knows = rules(masters, Instant::now() + ASK_LIMIT)
+        let knows = fetch_rules(masters, Instant::now() + REQUEST_TIMEOUT)
             .await
             .is_some_and(|rules| rules.has(Feature::StoreDetails));
-        if knows && matches!(ask(masters, &request, ASK_LIMIT).await, Ok(StoreReply::Done)) {
+        if knows && matches!(ask(masters, &request, REQUEST_TIMEOUT).await, Ok(StoreReply::Done)) {
             return;
         }
         tokio::time::sleep(pause).await;
@@ -40,14 +41,14 @@ pub async fn tell(masters: &Masters, meta: &Meta, dir: &Path) {
 
 /// Reports the store's label, with retries. An empty label is not sent to masters whose version has no
 /// labels.
-pub async fn tell_label(masters: &Masters, store: StoreId, label: String) -> Infallible {
+pub async fn report_label(masters: &Masters, store: StoreId, label: String) -> Infallible {
     let has_label = !label.is_empty();
     let request = StoreRequest::Label { store, label };
     let mut pause = RETRY_PAUSE_MIN;
     loop {
-        let is_done = match rules(masters, Instant::now() + ASK_LIMIT).await {
+        let is_done = match fetch_rules(masters, Instant::now() + REQUEST_TIMEOUT).await {
             Some(rules) if rules.has(Feature::Tiers) => {
-                matches!(ask(masters, &request, ASK_LIMIT).await, Ok(StoreReply::Done))
+                matches!(ask(masters, &request, REQUEST_TIMEOUT).await, Ok(StoreReply::Done))
             }
             Some(_) => !has_label,
             None => false,
@@ -60,21 +61,21 @@ pub async fn tell_label(masters: &Masters, store: StoreId, label: String) -> Inf
     }
 }
 
-fn of(dir: &Path) -> StoreDetails {
+fn collect_details(dir: &Path) -> StoreDetails {
     let whole = std::path::absolute(dir).unwrap_or_else(|_| dir.into());
     let disk = std::fs::read_to_string("/proc/self/mountinfo").ok().and_then(|mounts| {
         let real = dir.canonicalize().ok()?;
         disk_of(&mounts, &real)
     });
     StoreDetails {
-        host: cut(&common_net::host_name(), NAME_BYTES_MAX),
-        dir: cut(&whole.to_string_lossy(), TEXT_BYTES_MAX),
-        disk: cut(&disk.unwrap_or_default(), NAME_BYTES_MAX),
+        host: truncate(&common_net::host_name(), NAME_BYTES_MAX),
+        dir: truncate(&whole.to_string_lossy(), TEXT_BYTES_MAX),
+        disk: truncate(&disk.unwrap_or_default(), NAME_BYTES_MAX),
         version: common::version().into(),
     }
 }
 
-fn cut(text: &str, bytes: usize) -> String {
+fn truncate(text: &str, bytes: usize) -> String {
     text[..text.floor_char_boundary(bytes)].into()
 }
 

@@ -2,9 +2,9 @@
 //! cluster becomes permissive. Chunkservers that come later need a join token.
 
 use crate::control::certificate::{PERIOD, in_data_directories, replace};
-use crate::control::{ASK_LIMIT, Server, rules};
-use crate::directory::credential::{self, BEGUN_FILE, CredentialCopy, CredentialText};
-use crate::directory::write_small;
+use crate::control::{REQUEST_TIMEOUT, Server, fetch_rules};
+use crate::directory::credential::{self, CredentialCopy, CredentialText, PENDING_KEY_FILE};
+use crate::directory::write_atomically;
 use anyhow::{Context, anyhow, bail};
 use common::wire::access::{AccessReply, AccessRequest};
 use common::wire::client_master::{MasterReply, MasterRequest};
@@ -15,12 +15,12 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// How often to ask whether the masters can send access lists. They can when all of them have been upgraded.
-const LOOK: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Requests a certificate if the cluster is permissive. Otherwise checks whether the masters support access
 /// lists, which announce that mode. Returns the time until the next check.
-pub async fn look(server: &Server) -> anyhow::Result<Duration> {
-    if server.own.is_permissive() {
+pub async fn poll(server: &Server) -> anyhow::Result<Duration> {
+    if server.credential.is_permissive() {
         enroll(server).await?;
     } else if !server.has_access_lists.load(Ordering::Relaxed) {
         // Use a separate connection: any master may answer a status request, and must not then be taken for
@@ -28,11 +28,11 @@ pub async fn look(server: &Server) -> anyhow::Result<Duration> {
         let (cluster, addrs) = (server.masters.cluster(), server.config.masters.clone());
         let masters = credential::masters(cluster, Credentials::default(), addrs);
         // A timeout needs no log message here, since the stores log that no master answers.
-        if !rules(&masters, Instant::now() + ASK_LIMIT)
+        if !fetch_rules(&masters, Instant::now() + REQUEST_TIMEOUT)
             .await
             .is_some_and(|rules| rules.has(Feature::Certificates))
         {
-            return Ok(LOOK);
+            return Ok(POLL_INTERVAL);
         }
         server.has_access_lists.store(true, Ordering::Relaxed);
     }
@@ -49,7 +49,7 @@ pub async fn finish(server: &Server) {
 }
 
 async fn enroll(server: &Server) -> anyhow::Result<()> {
-    let begun = begun(server).await.unwrap_or_else(|| {
+    let begun = read_pending_key(server).await.unwrap_or_else(|| {
         let (cluster, (secret, _)) = (server.masters.cluster(), new_key());
         let file = CredentialFile::of_member(cluster, &server.config.masters, &[], &[], &secret);
         CredentialFile { certificate: None, ..file }
@@ -57,11 +57,11 @@ async fn enroll(server: &Server) -> anyhow::Result<()> {
     let secret = begun.begun_key().context("the key is damaged")?;
     let key = public_key(&secret).map_err(anyhow::Error::msg)?;
     let text = toml::to_string(&begun).context("encode the key")?;
-    in_data_directories(server, move |dir| write_small(dir, BEGUN_FILE, &text)).await?;
+    in_data_directories(server, move |dir| write_atomically(dir, PENDING_KEY_FILE, &text)).await?;
 
     let request = AccessRequest::Enroll { server_uuid: server.uuid, key, name: common_net::host_name() };
     let request = MasterRequest::Access(request);
-    let deadline = Instant::now() + ASK_LIMIT;
+    let deadline = Instant::now() + REQUEST_TIMEOUT;
     let reply: MasterReply = server.masters.ask(&request, Wait::Short, deadline).await?;
     let (der, authorities) = match reply {
         MasterReply::Access(AccessReply::Certificate { der, authorities, .. }) => (der, authorities),
@@ -84,14 +84,14 @@ async fn enroll(server: &Server) -> anyhow::Result<()> {
     replace(server, CredentialCopy { latest, earlier: None, written: None }).await?;
     tracing::info!(?who, "this chunkserver has a certificate");
     // A file that cannot be deleted does no harm: the server uses the credential file from now on.
-    let _ = in_data_directories(server, |dir| Ok(std::fs::remove_file(dir.join(BEGUN_FILE))?)).await;
+    let _ = in_data_directories(server, |dir| Ok(std::fs::remove_file(dir.join(PENDING_KEY_FILE))?)).await;
     Ok(())
 }
 
 /// The file with the key for which a certificate was requested before.
-async fn begun(server: &Server) -> Option<CredentialFile> {
+async fn read_pending_key(server: &Server) -> Option<CredentialFile> {
     let read = |dir: &Path| {
-        let text = std::fs::read_to_string(dir.join(BEGUN_FILE))?;
+        let text = std::fs::read_to_string(dir.join(PENDING_KEY_FILE))?;
         CredentialFile::parse(&text).map_err(anyhow::Error::msg)
     };
     in_data_directories(server, read).await.ok()

@@ -3,12 +3,12 @@
 
 use crate::control::callers_file::KnownCallers;
 use crate::control::master_state_file::MasterStateFile;
-use crate::control::{ASK_LIMIT, BEAT_LIMIT, JOIN_AGAIN, Server, ask};
+use crate::control::{HEARTBEAT_TIMEOUT, REJOIN_HINT, REQUEST_TIMEOUT, Server, ask};
 use crate::directory::{FORMAT_WITH_STRIPS, Meta, write_meta};
 use crate::now;
-use crate::shard::{LeaseNews, Report, ShardHandle, ToShard};
+use crate::shard::{LeaseEvent, Report, ShardHandle, ToShard};
 use chunkserver_core::Stats;
-use chunkserver_core::health::{Health, Unfit};
+use chunkserver_core::health::{Health, Unhealthy};
 use chunkserver_core::io::Input;
 use chunkserver_core::renewal::{HeartbeatAnswer, Renewed};
 use common::fence::EnforcedFences;
@@ -27,9 +27,9 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 /// Interval between health checks while a disk operation is overdue.
-pub const LATE_LOOK: Duration = Duration::from_millis(50);
+pub const STALL_POLL: Duration = Duration::from_millis(50);
 /// After a checkpoint, trim the heap only if the log had more than this many bytes.
-const GIVEN_BACK_FROM: u64 = 16 * 1024 * 1024;
+const HEAP_TRIM_LOG_BYTES: u64 = 16 * 1024 * 1024;
 
 /// The lease of a store, and what is needed to renew it.
 pub struct Lease<'a> {
@@ -39,11 +39,11 @@ pub struct Lease<'a> {
     pub session: SessionId,
     pub newest: &'a mut MasterStateFile,
     /// Receives the shard's reports about the lease.
-    pub news: &'a mut mpsc::UnboundedReceiver<LeaseNews>,
+    pub events: &'a mut mpsc::UnboundedReceiver<LeaseEvent>,
     /// Why the disk has failed.
     pub failed: &'a Mutex<Option<String>>,
     /// Makes the next heartbeat go out at once.
-    pub early: &'a Notify,
+    pub heartbeat_now: &'a Notify,
     /// Whether the masters decode the trailing fields that newer versions added (`Late`). The first heartbeat
     /// tries them, or the store would serve without the fences.
     pub takes_late_fields: &'a AtomicBool,
@@ -51,7 +51,7 @@ pub struct Lease<'a> {
 
 /// The parts of a heartbeat that earlier answers determine.
 #[derive(Default)]
-struct Known {
+struct AckState {
     /// The stores in the store table that are not declared lost.
     stores: Vec<u32>,
     /// Versions of the table of stores and of the access list.
@@ -68,15 +68,15 @@ impl Lease<'_> {
     /// # Errors
     /// The disk has failed, or the chunkserver was removed from the cluster.
     pub async fn renew(mut self) -> anyhow::Result<()> {
-        let (mut known, mut progress) = (Known::default(), Progress::default());
-        let mut fitness = Fitness(Ok(()));
-        let mut told_segments = None;
+        let (mut known, mut progress) = (AckState::default(), Progress::default());
+        let mut fitness = LoggedHealth(Ok(()));
+        let mut sent_segments = None;
         let mut ticks = interval(Duration::from_millis(HEARTBEAT_MS));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 _ = ticks.tick() => {}
-                _ = self.early.notified() => {}
+                _ = self.heartbeat_now.notified() => {}
             }
             self.end_if_failed().await?;
             // Renew only a store whose shard answers through its own event loop. Otherwise the masters could not
@@ -85,18 +85,18 @@ impl Lease<'_> {
             let capacity = self.shard.share.capacity(&report.stats);
             self.server.monitor.on_report(self.shard.index, report, capacity);
             let segments = self.shard.share.segments();
-            if told_segments.replace(segments) != Some(segments) {
+            if sent_segments.replace(segments) != Some(segments) {
                 // If the shard has ended, the next probe notices that.
                 let _ = self.shard.to.send(ToShard::Node(Input::DiskHasSpace { segments }));
             }
-            if report.health.oldest_disk_op_ms >= LATE_LOOK.as_millis() as u64 {
-                ticks.reset_after(LATE_LOOK);
+            if report.health.oldest_disk_op_ms >= STALL_POLL.as_millis() as u64 {
+                ticks.reset_after(STALL_POLL);
             }
             if self.self_fence_if_late(&report).await {
                 return Ok(());
             }
-            if let Some(news) = fitness.news(report.health) {
-                self.log_fitness(news, report.health);
+            if let Some(events) = fitness.update(report.health) {
+                self.log_health(events, report.health);
             }
             if report.health.may_renew().is_err() {
                 continue;
@@ -105,14 +105,14 @@ impl Lease<'_> {
             let sent = now();
             let heartbeat = self.heartbeat(&report, &known);
             let (answer, has_all) = tokio::join!(
-                ask(&self.server.sessions, &heartbeat, BEAT_LIMIT),
-                self.newest.check_log(&self.server.sessions, self.store)
+                ask(&self.server.lease_conn, &heartbeat, HEARTBEAT_TIMEOUT),
+                self.newest.check_log(&self.server.lease_conn, self.store)
             );
             if !has_all {
                 return Ok(());
             }
             if is_undecodable(&answer) && self.takes_late_fields.swap(false, Ordering::Relaxed) {
-                self.early.notify_one();
+                self.heartbeat_now.notify_one();
                 continue;
             }
             let answer = match self.server.log_if_unanswered(answer) {
@@ -127,7 +127,7 @@ impl Lease<'_> {
             self.send(Input::HeartbeatAnswered(answer));
             let Some(renewed) = self.renewed().await? else { return Ok(()) };
             self.server.monitor.on_renewed(self.shard.index, renewed.until);
-            self.shard.truncation_cursor = renewed.heard;
+            self.shard.truncation_cursor = renewed.truncation_cursor;
             known.removals = renewed.removals;
             known.fences = renewed.fences;
             if let Some(pause) = renewed.next_heartbeat {
@@ -136,7 +136,7 @@ impl Lease<'_> {
         }
     }
 
-    fn heartbeat(&self, report: &Report, known: &Known) -> StoreRequest {
+    fn heartbeat(&self, report: &Report, known: &AckState) -> StoreRequest {
         let beat = StoreHeartbeat {
             store: self.store,
             session: self.session,
@@ -167,7 +167,7 @@ impl Lease<'_> {
         &self,
         answer: Result<StoreReply, Unanswered>,
         sent: Time,
-        known: &mut Known,
+        known: &mut AckState,
     ) -> anyhow::Result<Option<HeartbeatAnswer>> {
         let (mut renewal, heard, truncated, Late(LateRenewal { jobs, fences: Late(fences) })) = match answer {
             Ok(StoreReply::RenewedAccess { renewal, heard, truncated, access, late }) => {
@@ -181,7 +181,7 @@ impl Lease<'_> {
                 (renewal, heard, truncated, late)
             }
             Ok(StoreReply::Refused { refusal, .. }) if refusal.code == Code::CredentialRemoved => {
-                anyhow::bail!("this chunkserver was removed from the cluster. {JOIN_AGAIN}");
+                anyhow::bail!("this chunkserver was removed from the cluster. {REJOIN_HINT}");
             }
             Ok(StoreReply::Refused { refusal, .. }) => {
                 tracing::warn!(%refusal, "heartbeat refused");
@@ -194,7 +194,8 @@ impl Lease<'_> {
             known.stores = stores.iter().filter(|info| !info.given_up).map(|info| info.store.0).collect();
             let _ = self.shard.to.send(ToShard::Table(stores));
         }
-        Ok(Some(HeartbeatAnswer { session: self.session, sent, renewal, truncated, heard, jobs, fences }))
+        let (session, truncation_cursor) = (self.session, heard);
+        Ok(Some(HeartbeatAnswer { session, sent, renewal, truncated, truncation_cursor, jobs, fences }))
     }
 
     /// Keeps `meta.toml` current if the store has strips or may get some. Earlier builds would take a strip in the log for
@@ -211,20 +212,20 @@ impl Lease<'_> {
     }
 
     fn on_access_list(&self, list: AccessList) {
-        self.server.own.set_permissive(list.is_permissive);
+        self.server.credential.set_permissive(list.is_permissive);
         *self.server.callers.lock() = Some(KnownCallers::from(&list));
         // The shard needs the new list before its lease is extended: `cairn admin client remove` waits until every
         // store with a lease has it.
         let _ = self.shard.to.send(ToShard::Access(list));
         self.server.access_changed.notify_one();
-        self.early.notify_one();
+        self.heartbeat_now.notify_one();
     }
 
     /// Waits until the answer to a heartbeat has taken effect. Returns `None` if the lease ends before that.
     async fn renewed(&mut self) -> anyhow::Result<Option<Renewed>> {
         loop {
-            match timeout(LATE_LOOK, self.news.recv()).await {
-                Ok(Some(LeaseNews::Renewed(renewed))) if renewed.session == self.session => {
+            match timeout(STALL_POLL, self.events.recv()).await {
+                Ok(Some(LeaseEvent::Renewed(renewed))) if renewed.session == self.session => {
                     return Ok(Some(renewed));
                 }
                 Ok(Some(_)) => {}
@@ -252,7 +253,7 @@ impl Lease<'_> {
             self.server.monitor.on_report(self.shard.index, report, capacity);
         }
         // If this request is lost, the masters notice the failure when the lease ends.
-        self.end_at_masters(ASK_LIMIT).await;
+        self.end_at_masters(REQUEST_TIMEOUT).await;
         anyhow::bail!("the disk has failed: {why}")
     }
 
@@ -265,13 +266,13 @@ impl Lease<'_> {
             return false;
         }
         let late = StoreRequest::Late { store, session, ms };
-        if !matches!(ask(&self.server.sessions, &late, BEAT_LIMIT).await, Ok(StoreReply::Done)) {
+        if !matches!(ask(&self.server.lease_conn, &late, HEARTBEAT_TIMEOUT).await, Ok(StoreReply::Done)) {
             return false;
         }
         self.send(Input::EndSession);
         loop {
-            match self.news.recv().await {
-                Some(LeaseNews::Over(over)) if over == session => break,
+            match self.events.recv().await {
+                Some(LeaseEvent::Over(over)) if over == session => break,
                 Some(_) => {}
                 // The shard has ended.
                 None => return true,
@@ -279,7 +280,7 @@ impl Lease<'_> {
         }
         tracing::warn!(%store, %session, ms, "the disk is stalled: the store takes itself out of service until it works; check it with dmesg and smartctl");
         // If this request is lost, the lease ends at the masters by itself.
-        self.end_at_masters(BEAT_LIMIT).await;
+        self.end_at_masters(HEARTBEAT_TIMEOUT).await;
         true
     }
 
@@ -287,7 +288,7 @@ impl Lease<'_> {
     /// requests.
     async fn end_at_masters(&self, limit: Duration) {
         let (store, session) = (self.store, self.session);
-        let _ = ask(&self.server.sessions, &StoreRequest::OutOfService { store, session }, limit).await;
+        let _ = ask(&self.server.lease_conn, &StoreRequest::OutOfService { store, session }, limit).await;
         self.send(Input::SelfFenced);
     }
 
@@ -296,14 +297,14 @@ impl Lease<'_> {
         let _ = self.shard.to.send(ToShard::Node(input));
     }
 
-    fn log_fitness(&self, fitness: Result<(), Unfit>, health: Health) {
+    fn log_health(&self, fitness: Result<(), Unhealthy>, health: Health) {
         let store = self.store;
         match fitness {
             Ok(()) => tracing::info!(%store, "the store works again, and sends heartbeats"),
-            Err(Unfit::DiskStalled) => {
+            Err(Unhealthy::DiskStalled) => {
                 tracing::warn!(%store, ms = health.oldest_disk_op_ms, "a disk operation is stalled")
             }
-            Err(Unfit::NotAccepting) => {
+            Err(Unhealthy::NotAccepting) => {
                 let ms = health.not_accepting_ms;
                 tracing::warn!(%store, ms, "cannot accept connections; raise LimitNOFILE")
             }
@@ -318,11 +319,11 @@ fn is_undecodable(answer: &Result<StoreReply, Unanswered>) -> bool {
 
 /// The last logged result of `Health::may_renew`. It suppresses repeated messages, since a stalled disk is
 /// checked 20 times a second.
-struct Fitness(Result<(), Unfit>);
+struct LoggedHealth(Result<(), Unhealthy>);
 
-impl Fitness {
+impl LoggedHealth {
     /// Returns the current result if it differs from the last logged one.
-    fn news(&mut self, health: Health) -> Option<Result<(), Unfit>> {
+    fn update(&mut self, health: Health) -> Option<Result<(), Unhealthy>> {
         let now = health.may_renew();
         (std::mem::replace(&mut self.0, now) != now).then_some(now)
     }
@@ -330,11 +331,11 @@ impl Fitness {
 
 /// Requests a report of the shard. `None` if it does not answer in time.
 pub async fn probe(shard: &ShardHandle) -> Option<Report> {
-    probe_through(&shard.to).await
+    probe_channel(&shard.to).await
 }
 
 /// Like `probe`, for a task that has only the shard's channel.
-pub async fn probe_through(to: &mpsc::UnboundedSender<ToShard>) -> Option<Report> {
+pub async fn probe_channel(to: &mpsc::UnboundedSender<ToShard>) -> Option<Report> {
     let (answer, report) = oneshot::channel();
     to.send(ToShard::Probe(answer)).ok()?;
     timeout(Duration::from_millis(DISK_HUNG_MS), report).await.ok()?.ok()
@@ -366,7 +367,7 @@ impl Progress {
             self.defragmented = before;
         }
         let before = std::mem::replace(&mut self.log_bytes, stats.log_bytes);
-        if stats.log_bytes < before / 2 && before > GIVEN_BACK_FROM {
+        if stats.log_bytes < before / 2 && before > HEAP_TRIM_LOG_BYTES {
             // A checkpoint has freed the memory of many small writes.
             tokio::task::spawn_blocking(crate::io::buffers::trim_heap);
         }
@@ -379,10 +380,10 @@ mod tests {
 
     #[test]
     fn a_stall_is_logged_when_it_begins_and_when_it_ends() {
-        let mut fitness = Fitness(Ok(()));
+        let mut fitness = LoggedHealth(Ok(()));
         let stall =
             (0..100).map(|look| Health { oldest_disk_op_ms: look * DISK_HUNG_MS, not_accepting_ms: 0 });
-        let news: Vec<_> = stall.clone().chain(stall).filter_map(|health| fitness.news(health)).collect();
-        assert_eq!(news, [Err(Unfit::DiskStalled), Ok(()), Err(Unfit::DiskStalled)]);
+        let events: Vec<_> = stall.clone().chain(stall).filter_map(|health| fitness.update(health)).collect();
+        assert_eq!(events, [Err(Unhealthy::DiskStalled), Ok(()), Err(Unhealthy::DiskStalled)]);
     }
 }

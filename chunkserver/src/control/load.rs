@@ -1,6 +1,6 @@
 //! Reports the load of a store to the leading master, which keeps an hour of it for plots.
 
-use crate::control::{Server, ask, rules};
+use crate::control::{Server, ask, fetch_rules};
 use crate::directory::last_scrub;
 use common::wire::Late;
 use common::wire::chunk_master::StoreRequest;
@@ -12,13 +12,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// Pause between two reports.
-const EVERY: Duration = Duration::from_millis(FIGURES_MS);
+const REPORT_INTERVAL: Duration = Duration::from_millis(FIGURES_MS);
 /// A report without a response within this time is not repeated: the next one contains the same counters.
-const LIMIT: Duration = Duration::from_secs(2);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause before the masters are asked again for their state machine version.
-const RULES_PAUSE: Duration = Duration::from_secs(1);
+const VERSION_POLL: Duration = Duration::from_secs(1);
 /// Pause after masters of an earlier build have refused a report. They may be upgraded meanwhile.
-const UNKNOWN_PAUSE: Duration = Duration::from_secs(60);
+const UNSUPPORTED_PAUSE: Duration = Duration::from_secs(60);
 
 /// Reports the load of a store as long as it has this lease. `index` is its position in the configuration. If masters
 /// of an earlier build have refused a heartbeat with newer trailing fields (`Late`), it also finds out when all of them accept these.
@@ -29,20 +29,20 @@ pub async fn report(
     session: SessionId,
     takes_late_fields: &AtomicBool,
 ) -> Infallible {
-    let mut pause = EVERY;
+    let mut pause = REPORT_INTERVAL;
     loop {
         let until = Instant::now() + pause;
         // Poll the masters' version often: until heartbeats carry the newer fields, the store gets no fences
         // and no erasure-coding jobs.
         while Instant::now() < until {
             if !takes_late_fields.load(Ordering::Relaxed)
-                && let Some(rules) = rules(&server.masters, Instant::now() + LIMIT).await
+                && let Some(rules) = fetch_rules(&server.masters, Instant::now() + REPORT_TIMEOUT).await
             {
                 takes_late_fields.store(rules.has(Feature::LateFields), Ordering::Relaxed);
             }
-            tokio::time::sleep_until(until.min(Instant::now() + RULES_PAUSE).into()).await;
+            tokio::time::sleep_until(until.min(Instant::now() + VERSION_POLL).into()).await;
         }
-        pause = EVERY;
+        pause = REPORT_INTERVAL;
         if let Some(at) = server.monitor.scrub_to_record(index) {
             let dir = server.config.data[index].clone();
             tokio::task::spawn_blocking(move || last_scrub::record(&dir, at));
@@ -51,15 +51,16 @@ pub async fn report(
         let Some(figures) = server.monitor.figures(index, server.config.scrub_period_s) else { continue };
         let scrub_per_mille = Late(server.monitor.scrub_per_mille(index).filter(|_| may_send_late));
         let request = StoreRequest::Figures { store, session, figures, scrub_per_mille };
-        let answer = ask(&server.masters, &request, LIMIT).await;
+        let answer = ask(&server.masters, &request, REPORT_TIMEOUT).await;
         if matches!(answer, Err(Unanswered::Refused(refusal)) if refusal.code == Code::BadBody) {
-            pause = UNKNOWN_PAUSE;
+            pause = UNSUPPORTED_PAUSE;
             continue;
         }
         let requests = server.monitor.slow_requests(index);
         if !requests.is_empty() {
             // Best effort: the list of slow requests is only diagnostic.
-            let _ = ask(&server.masters, &StoreRequest::SlowRequests { store, requests }, LIMIT).await;
+            let _ =
+                ask(&server.masters, &StoreRequest::SlowRequests { store, requests }, REPORT_TIMEOUT).await;
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Stores the newest state of the masters that a store has seen, and their addresses, in `masters.toml` in its
 //! directory.
 
-use crate::control::{ask, rules};
-use crate::directory::write_small;
+use crate::control::{ask, fetch_rules};
+use crate::directory::write_atomically;
 use chunkserver_core::master_state::MasterState;
 use common::wire::chunk_master::{LogEntry, StoreReply, StoreRequest};
 use common::{ChunkHandle, Feature, SessionId, StoreId};
@@ -17,7 +17,7 @@ const WRITE_EVERY: Duration = Duration::from_secs(60);
 /// How often the masters' log is checked, and the time limit for a response.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// How often to check whether masters of an earlier build support `CheckLog` by now.
-const RULES_EVERY: Duration = Duration::from_secs(5);
+const VERSION_POLL: Duration = Duration::from_secs(5);
 
 #[derive(Default, Serialize, Deserialize)]
 struct StateFileContent {
@@ -42,7 +42,7 @@ pub struct MasterAddrs {
 impl MasterAddrs {
     /// The masters' addresses saved in this directory. Empty if the configured addresses have changed since,
     /// so that only the new ones are used.
-    pub fn heard(dir: &Path, configured: &[String]) -> Vec<String> {
+    pub fn saved(dir: &Path, configured: &[String]) -> Vec<String> {
         let MasterAddrs { configured: before, masters } = read(dir).addrs;
         if before == configured { masters } else { vec![] }
     }
@@ -71,7 +71,7 @@ pub struct MasterStateFile {
     newest: MasterState,
     addrs: MasterAddrs,
     written: (MasterState, MasterAddrs),
-    at: Instant,
+    written_at: Instant,
     /// The file is written on a thread of its own, since a slow disk must not end the leases of other stores.
     writing: Option<JoinHandle<()>>,
     /// Whether the masters know the request that checks their log.
@@ -90,17 +90,17 @@ impl MasterStateFile {
         let content = read(dir);
         let before = content.addrs.clone();
         let newest = MasterState::from(content);
-        let masters = MasterAddrs::heard(dir, configured);
-        let at = Instant::now();
+        let masters = MasterAddrs::saved(dir, configured);
+        let written_at = Instant::now();
         MasterStateFile {
             dir: dir.into(),
             newest,
             addrs: MasterAddrs { configured: configured.to_vec(), masters },
             written: (newest, before),
-            at,
+            written_at,
             writing: None,
             can_check: false,
-            check_at: at,
+            check_at: written_at,
             unconfirmed: None,
         }
     }
@@ -147,7 +147,7 @@ impl MasterStateFile {
         let is_newer = self.newest.accept(session, next_chunk);
         if !is_newer {
             let known = self.newest;
-            self.forgotten(format_args!(
+            self.log_stale_masters(format_args!(
                 "the lease is {session} and the next chunk {next_chunk}; they were {} and {}",
                 known.session, known.next_chunk
             ));
@@ -174,33 +174,33 @@ impl MasterStateFile {
             self.addrs.masters = members;
         }
         if !self.can_check {
-            self.can_check = rules(masters, now + CHECK_EVERY).await?.has(Feature::StoreDetails);
+            self.can_check = fetch_rules(masters, now + CHECK_EVERY).await?.has(Feature::StoreDetails);
             if !self.can_check {
-                self.check_at = now + RULES_EVERY;
+                self.check_at = now + VERSION_POLL;
                 return Some(true);
             }
         }
-        let heard = self.newest.entry;
-        let answer = ask(masters, &StoreRequest::CheckLog { store, last_known: heard }, CHECK_EVERY).await;
+        let last_known = self.newest.entry;
+        let answer = ask(masters, &StoreRequest::CheckLog { store, last_known }, CHECK_EVERY).await;
         let Ok(StoreReply::LogChecked { is_entry_missing: lacks, last }) = answer else { return None };
         if !lacks {
             (self.unconfirmed, self.check_at) = (last, now + CHECK_EVERY);
         } else {
             self.unconfirmed = None;
-            let index = heard.map_or(0, |entry| entry.index);
-            self.forgotten(format_args!("their log lacks entry {index}, which it had"));
+            let index = last_known.map_or(0, |entry| entry.index);
+            self.log_stale_masters(format_args!("their log lacks entry {index}, which it had"));
         }
         Some(!lacks)
     }
 
-    fn forgotten(&self, what: std::fmt::Arguments) {
+    fn log_stale_masters(&self, what: std::fmt::Arguments) {
         tracing::error!(%what, path = %self.dir.display(), "these masters have forgotten what they told this store: one was started from an old \
             copy of its directory. Stop it, and start it from the newest, or recover it (docs/backup.md)");
     }
 
     /// Writes the file if `now` is set or `WRITE_EVERY` has passed, unless a write is in progress.
     fn write_if_due(&mut self, now: bool) {
-        let is_due = now || self.at.elapsed() >= WRITE_EVERY;
+        let is_due = now || self.written_at.elapsed() >= WRITE_EVERY;
         if is_due && self.writing.as_ref().is_none_or(JoinHandle::is_finished) {
             self.write();
         }
@@ -212,7 +212,7 @@ impl MasterStateFile {
         if now == self.written {
             return;
         }
-        (self.written, self.at) = (now.clone(), Instant::now());
+        (self.written, self.written_at) = (now.clone(), Instant::now());
         let (dir, (newest, addrs)) = (self.dir.clone(), now);
         self.writing = Some(tokio::task::spawn_blocking(move || {
             if let Err(error) = write(&dir, &StateFileContent::new(newest, addrs)) {
@@ -239,7 +239,7 @@ fn read(dir: &Path) -> StateFileContent {
 }
 
 fn write(dir: &Path, content: &StateFileContent) -> anyhow::Result<()> {
-    write_small(dir, "masters.toml", &toml::to_string(content)?)
+    write_atomically(dir, "masters.toml", &toml::to_string(content)?)
 }
 
 #[cfg(test)]
@@ -264,9 +264,9 @@ mod tests {
         assert!(!remembered.accept_renewal(SessionId(4), ChunkHandle(99)));
         assert!(remembered.accept_renewal(SessionId(4), ChunkHandle(100)));
         remembered.close().await;
-        assert_eq!(MasterAddrs::heard(&dir, &configured), ["b:1"]);
+        assert_eq!(MasterAddrs::saved(&dir, &configured), ["b:1"]);
         assert!(
-            MasterAddrs::heard(&dir, &["c:1".into()]).is_empty(),
+            MasterAddrs::saved(&dir, &["c:1".into()]).is_empty(),
             "somebody has changed the configuration"
         );
         let mut again = MasterStateFile::open(&dir, &configured);

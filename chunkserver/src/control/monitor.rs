@@ -35,7 +35,7 @@ struct StoreView {
     /// The time of a scrub that is recorded in the store's directory.
     scrub_recorded: Option<SystemTime>,
     /// The number of slow requests already reported to the masters.
-    slow_known: u64,
+    slow_reported: u64,
 }
 
 /// The stores of a chunkserver, in the order of its configuration.
@@ -130,7 +130,7 @@ impl Monitor {
         let mut stores = self.0.lock();
         let view = &mut stores[store];
         let slow = view.report.map(|report| report.counters.slow);
-        slow.map_or(vec![], |slow| slow.new_ones(&mut view.slow_known, view.id))
+        slow.map_or(vec![], |slow| slow.added_since(&mut view.slow_reported, view.id))
     }
 
     fn stores(&self) -> Vec<StoreView> {

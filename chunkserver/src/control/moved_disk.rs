@@ -1,7 +1,7 @@
 //! Adopts a disk from another machine. The disk holds the credential of its former chunkserver, which
 //! authorises the transfer of its store to this one.
 
-use crate::control::{ASK_LIMIT, Server};
+use crate::control::{REQUEST_TIMEOUT, Server};
 use crate::directory::credential;
 use crate::shard::ShardHandle;
 use anyhow::{Context, bail};
@@ -14,7 +14,7 @@ use std::time::Instant;
 /// Asks the masters to transfer a store to this chunkserver. Returns false if its disk does not hold the
 /// credential of another chunkserver.
 pub async fn take_over(server: &Server, shard: &ShardHandle) -> anyhow::Result<bool> {
-    let (Some(own), Some(former)) = (server.own.copy(), credential::read(&shard.path)?) else {
+    let (Some(own), Some(former)) = (server.credential.copy(), credential::read(&shard.path)?) else {
         return Ok(false);
     };
     let (Some(Principal::Server(to)), Some(from)) =
@@ -30,7 +30,7 @@ pub async fn take_over(server: &Server, shard: &ShardHandle) -> anyhow::Result<b
     let store = u128::from_str_radix(&shard.meta.uuid, 16)?;
     let request = MasterRequest::Access(AccessRequest::HandOver { store, to });
     let answer: Result<MasterReply, Unanswered> =
-        masters.ask(&request, Wait::Short, Instant::now() + ASK_LIMIT).await;
+        masters.ask(&request, Wait::Short, Instant::now() + REQUEST_TIMEOUT).await;
     match answer.with_context(|| format!("pass the store on from {from}"))? {
         MasterReply::Done => {}
         MasterReply::Refused { code, about, .. } => {

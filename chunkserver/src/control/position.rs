@@ -1,8 +1,8 @@
 //! Reports to the masters how far the log of a store has come, and asks them for that before the store registers. The
 //! core decides what follows from it (`chunkserver_core::position`).
 
-use crate::control::heartbeat::probe_through;
-use crate::control::{ASK_LIMIT, BEAT_LIMIT, Server, ask, rules};
+use crate::control::heartbeat::probe_channel;
+use crate::control::{HEARTBEAT_TIMEOUT, REQUEST_TIMEOUT, Server, ask, fetch_rules};
 use crate::directory::{ACCEPT_LOSS_FILE, accepts_loss};
 use crate::shard::{ShardHandle, ToShard};
 use chunkserver_core::position::{Comparison, POSITION_EVERY_MS, RecordedPosition};
@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
 /// A store that stops waits this long for the masters to record its last position.
-const LAST_REPORT_LIMIT: Duration = Duration::from_millis(500);
+const LAST_REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The reports of one store.
 pub struct PositionReports {
@@ -70,7 +70,7 @@ impl PositionReports {
                     // Connect to the leader by a request that all builds know. Masters of earlier builds
                     // refuse `AskPosition` whether they lead or not, so the search for the leader would wait
                     // in vain for one that is silent.
-                    rules(&server.sessions, Instant::now() + BEAT_LIMIT).await;
+                    fetch_rules(&server.lease_conn, Instant::now() + HEARTBEAT_TIMEOUT).await;
                 }
                 return Ok(answer);
             }
@@ -98,22 +98,24 @@ impl PositionReports {
 
     /// The store stops. Reports its last position, unless that takes long.
     pub async fn close(mut self, masters: &Masters) {
-        let _ = tokio::time::timeout(LAST_REPORT_LIMIT, self.report(masters)).await;
+        let _ = tokio::time::timeout(LAST_REPORT_TIMEOUT, self.report(masters)).await;
     }
 
     /// Reports the log position if it has changed. Returns whether the masters have recorded it.
     async fn report(&mut self, masters: &Masters) -> bool {
         let Some((store, session)) = self.lease else { return false };
-        let Some(report) = probe_through(&self.to).await else { return false };
+        let Some(report) = probe_channel(&self.to).await else { return false };
         let position = report.stats.log_position;
         let Some(request) = self.recorded.report(store, session, position) else { return true };
-        ask(masters, &request, ASK_LIMIT).await.is_ok_and(|reply| self.recorded.on_reply(position, &reply))
+        ask(masters, &request, REQUEST_TIMEOUT)
+            .await
+            .is_ok_and(|reply| self.recorded.on_reply(position, &reply))
     }
 }
 
 /// Sends a request of the registration. An error contains the refusal if all masters refuse the request.
 async fn ask_for_lease(server: &Server, request: StoreRequest) -> Result<StoreReply, Option<Refusal>> {
-    let answer = server.log_if_unanswered(ask(&server.sessions, &request, BEAT_LIMIT).await);
+    let answer = server.log_if_unanswered(ask(&server.lease_conn, &request, HEARTBEAT_TIMEOUT).await);
     answer.map_err(|why| match why {
         Unanswered::Refused(refusal) => Some(refusal),
         Unanswered::Late { .. } => None,

@@ -1,18 +1,19 @@
 //! The control task of one store: registers it with the masters, and passes on its requests and their responses.
 //! `heartbeat.rs` renews its lease (session).
 
-use crate::control::heartbeat::{LATE_LOOK, Lease, probe};
+use crate::control::heartbeat::{Lease, STALL_POLL, probe};
 use crate::control::master_state_file::MasterStateFile;
 use crate::control::position::PositionReports;
 use crate::control::{
-    ASK_LIMIT, BEAT_LIMIT, JOIN_AGAIN, Server, ask, boot_id, callers_file, details, load, moved_disk,
+    HEARTBEAT_TIMEOUT, REJOIN_HINT, REQUEST_TIMEOUT, Server, ask, boot_id, callers_file, details, load,
+    moved_disk,
 };
 use crate::directory::credential::OwnCredential;
 use crate::now;
-use crate::shard::{FromShard, LeaseNews, ShardHandle, ToShard, direct_read};
+use crate::shard::{FromShard, LeaseEvent, ShardHandle, ToShard, direct_read};
 use anyhow::Context;
 use chunkserver_core::io::Input;
-use chunkserver_core::registration::{Next, Obstacle, Registration};
+use chunkserver_core::registration::{NextStep, Registration, RetryReason};
 use common::wire::chunk_master::{Register, StoreReply, StoreRequest};
 use common::wire::strips::RememberedCluster;
 use common::{ChunkHandle, Code, Refusal, SessionId, Span, StoreId};
@@ -25,7 +26,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 /// Interval at which a chunkserver repeats to the masters that a store has failed.
-const FAILED_EVERY: Duration = Duration::from_secs(20);
+const FAILURE_REPORT_INTERVAL: Duration = Duration::from_secs(20);
 /// Logged while the masters refuse a chunkserver without a certificate. Their refusal names the remedy for clients.
 const NO_CERTIFICATE: &str = "the masters refuse this chunkserver, because it has no certificate. `cairn admin token` \
                               makes a token: stop the chunkserver, give the command `cairn chunkserver --config FILE \
@@ -35,7 +36,7 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 /// Pause before masters that are being recovered are asked for a lease again.
 const RECOVERED_PAUSE: Duration = Duration::from_millis(500);
 
-/// What `answer_shard` and `keep_session` share.
+/// What `relay_shard_messages` and `keep_session` share.
 #[derive(Default)]
 struct Shared {
     /// The store's id and its last lease.
@@ -43,7 +44,7 @@ struct Shared {
     /// Why the disk has failed.
     failed: Mutex<Option<String>>,
     /// Makes the next heartbeat go out at once.
-    early: Notify,
+    heartbeat_now: Notify,
 }
 
 /// Registers a store, renews its lease and passes on its requests, until the server stops or the store fails.
@@ -52,10 +53,10 @@ pub async fn store(
     mut shard: ShardHandle,
     mut stopped: watch::Receiver<bool>,
 ) -> anyhow::Result<()> {
-    let (to_renew, news) = mpsc::unbounded_channel();
+    let (to_renew, events) = mpsc::unbounded_channel();
     let shared = Shared::default();
     let share = shard.share.clone();
-    let trust = follow_trust(&server.own, shard.to.clone());
+    let trust = follow_trust(&server.credential, shard.to.clone());
     let to = shard.to.clone();
     let fail = move |why| drop(to.send(ToShard::Node(Input::FileLost(why))));
     let files = shard.files.clone().watch(fail);
@@ -63,8 +64,8 @@ pub async fn store(
     let mut positions = PositionReports::new(&shard);
     let session = async {
         let from = std::mem::replace(&mut shard.from, mpsc::unbounded_channel().1);
-        let answering = answer_shard(&server.masters, shard.to.clone(), from, to_renew, &shared);
-        let keeping = keep_session(server, &mut shard, &mut newest, &mut positions, news, &shared);
+        let answering = relay_shard_messages(&server.masters, shard.to.clone(), from, to_renew, &shared);
+        let keeping = keep_session(server, &mut shard, &mut newest, &mut positions, events, &shared);
         tokio::select! {
             done = keeping => done,
             _ = answering => match shared.failed.lock().take() {
@@ -96,9 +97,10 @@ pub async fn store(
 pub async fn repeat_failure(server: &Server, store: usize) -> Infallible {
     loop {
         if let Some((store, session)) = server.monitor.last_lease(store) {
-            let _ = ask(&server.masters, &StoreRequest::OutOfService { store, session }, ASK_LIMIT).await;
+            let _ =
+                ask(&server.masters, &StoreRequest::OutOfService { store, session }, REQUEST_TIMEOUT).await;
         }
-        tokio::time::sleep(FAILED_EVERY).await;
+        tokio::time::sleep(FAILURE_REPORT_INTERVAL).await;
     }
 }
 
@@ -112,37 +114,37 @@ async fn follow_trust(own: &OwnCredential, to: mpsc::UnboundedSender<ToShard>) -
 }
 
 /// Passes on the shard's requests to the masters, and the responses to the shard.
-async fn answer_shard(
+async fn relay_shard_messages(
     masters: &Arc<Masters>,
     to: mpsc::UnboundedSender<ToShard>,
     mut from: mpsc::UnboundedReceiver<FromShard>,
-    news: mpsc::UnboundedSender<LeaseNews>,
-    Shared { current, failed, early }: &Shared,
+    events: mpsc::UnboundedSender<LeaseEvent>,
+    Shared { current, failed, heartbeat_now }: &Shared,
 ) {
     while let Some(message) = from.recv().await {
         match message {
-            FromShard::Query(asked) => {
+            FromShard::Query(query) => {
                 let (masters, to) = (masters.clone(), to.clone());
                 let (store, session) = *current.lock();
                 tokio::spawn(async move {
-                    let request = asked.request(store, session);
+                    let request = query.request(store, session);
                     let began = Instant::now();
-                    let answer = match ask(&masters, &request, ASK_LIMIT).await {
-                        Ok(reply) => asked.answer(reply, Span(began.elapsed().as_nanos() as u64)),
-                        Err(Unanswered::Refused(refusal)) if refusal.code == Code::BadBody => asked.unknown(),
-                        Err(_) => asked.unanswered(),
+                    let answer = match ask(&masters, &request, REQUEST_TIMEOUT).await {
+                        Ok(reply) => query.answer(reply, Span(began.elapsed().as_nanos() as u64)),
+                        Err(Unanswered::Refused(refusal)) if refusal.code == Code::BadBody => query.unknown(),
+                        Err(_) => query.unanswered(),
                     };
                     let _ = to.send(ToShard::Node(answer));
                 });
             }
-            FromShard::TableStale => early.notify_one(),
+            FromShard::TableStale => heartbeat_now.notify_one(),
             FromShard::Lease(of_lease) => {
-                let _ = news.send(of_lease);
+                let _ = events.send(of_lease);
             }
             FromShard::Failed(why) => {
                 tracing::error!(%why, "the disk has failed: the store is out of service; see dmesg. If the disk is broken, replace it (docs/replace.md)");
                 *failed.lock() = Some(why);
-                early.notify_one();
+                heartbeat_now.notify_one();
             }
         }
     }
@@ -154,11 +156,11 @@ async fn keep_session(
     shard: &mut ShardHandle,
     newest: &mut MasterStateFile,
     positions: &mut PositionReports,
-    mut news: mpsc::UnboundedReceiver<LeaseNews>,
-    Shared { current, failed, early }: &Shared,
+    mut events: mpsc::UnboundedReceiver<LeaseEvent>,
+    Shared { current, failed, heartbeat_now }: &Shared,
 ) -> anyhow::Result<()> {
     let boot_id = boot_id();
-    let (config, masters) = (&server.config, &server.sessions);
+    let (config, masters) = (&server.config, &server.lease_conn);
     let mut local = tokio::task::JoinSet::new();
     let mut registration = Registration::default();
     server.monitor.on_opened(shard.index, shard.scrubbed);
@@ -167,7 +169,7 @@ async fn keep_session(
         let stats = loop {
             match probe(shard).await {
                 Some(report) if !report.health.is_disk_late() => break report.stats,
-                _ => tokio::time::sleep(LATE_LOOK).await,
+                _ => tokio::time::sleep(STALL_POLL).await,
             }
         };
         let register = Register {
@@ -183,38 +185,38 @@ async fn keep_session(
             used: stats.used_bytes,
         };
         let answer = positions.compare_and_register(server, stats.log_position, register).await?;
-        registration.has_certificate = server.own.copy().is_some();
+        registration.has_certificate = server.credential.copy().is_some();
         registration.generation = shard.meta.generation;
         let (store, session, next_chunk) = match registration.on_answer(now(), answer) {
-            Next::Begin(store, session, next_chunk) => (store, session, next_chunk),
-            Next::ReportChunks(after) => {
+            NextStep::Begin(store, session, next_chunk) => (store, session, next_chunk),
+            NextStep::ReportChunks(after) => {
                 report_chunks(server, shard, after).await?;
                 tokio::time::sleep(RECOVERED_PAUSE).await;
                 continue;
             }
-            Next::Again(obstacle, pause) => {
-                log_obstacle(&obstacle, shard, registration.has_certificate);
-                if matches!(obstacle, Obstacle::OldConnection(_)) {
+            NextStep::Retry(reason, pause) => {
+                log_retry_reason(&reason, shard, registration.has_certificate);
+                if matches!(reason, RetryReason::OldConnection(_)) {
                     masters.reconnect();
                 }
                 tokio::time::sleep(Duration::from_nanos(pause.0)).await;
                 continue;
             }
-            Next::TakeOver(refusal) => {
+            NextStep::AdoptMovedDisk(refusal) => {
                 if moved_disk::take_over(server, shard).await? {
                     continue;
                 }
                 anyhow::bail!("the masters refuse this store: {refusal}");
             }
-            Next::GiveUp(refusal) if refusal.code == Code::CredentialRemoved => {
-                anyhow::bail!("this chunkserver was removed from the cluster. {JOIN_AGAIN}")
+            NextStep::GiveUp(refusal) if refusal.code == Code::CredentialRemoved => {
+                anyhow::bail!("this chunkserver was removed from the cluster. {REJOIN_HINT}")
             }
-            Next::GiveUp(refusal) => anyhow::bail!("the masters refuse this store: {refusal}"),
+            NextStep::GiveUp(refusal) => anyhow::bail!("the masters refuse this store: {refusal}"),
         };
         let generation = session.generation();
         if !newest.accept_lease(masters, store, session, next_chunk).await {
             // End the lease that these masters have just given, so that they do not rely on the store.
-            let _ = ask(masters, &StoreRequest::OutOfService { store, session }, BEAT_LIMIT).await;
+            let _ = ask(masters, &StoreRequest::OutOfService { store, session }, HEARTBEAT_TIMEOUT).await;
             tokio::time::sleep(REFUSED_PAUSE).await;
             continue;
         }
@@ -230,16 +232,16 @@ async fn keep_session(
         *current.lock() = (store, session);
         let _ = shard.to.send(ToShard::Begin(store, masters.cluster(), session, next_chunk));
         if local.is_empty() {
-            let (dir, board) = (shard.path.clone(), shard.validity_table.clone());
-            let (asked, meta, path) = (server.masters.clone(), shard.meta.clone(), shard.path.clone());
-            local.spawn(async move { details::tell(&asked, &meta, &path).await });
-            let credentials = server.own.to_others.clone();
+            let (dir, validity_table) = (shard.path.clone(), shard.validity_table.clone());
+            let (conn, meta, path) = (server.masters.clone(), shard.meta.clone(), shard.path.clone());
+            local.spawn(async move { details::report(&conn, &meta, &path).await });
+            let credentials = server.credential.to_others.clone();
             let conns_max = server.files.local_conns;
             local.spawn(direct_read::serve(
                 masters.cluster(),
                 store,
                 dir,
-                board,
+                validity_table,
                 shard.ticket,
                 credentials,
                 conns_max,
@@ -255,15 +257,15 @@ async fn keep_session(
             store,
             session,
             newest,
-            news: &mut news,
+            events: &mut events,
             failed,
-            early,
+            heartbeat_now,
             takes_late_fields,
         };
         tokio::select! {
             ended = lease.renew() => ended?,
             never = reports => match never {},
-            never = details::tell_label(&server.masters, store, label) => match never {},
+            never = details::report_label(&server.masters, store, label) => match never {},
             never = positions.follow(&server.masters, store, session) => match never {},
         }
         server.monitor.on_lapsed(shard.index);
@@ -272,20 +274,20 @@ async fn keep_session(
 }
 
 /// Logs why a store has no lease yet.
-fn log_obstacle(obstacle: &Obstacle, shard: &ShardHandle, has_certificate: bool) {
-    match obstacle {
+fn log_retry_reason(reason: &RetryReason, shard: &ShardHandle, has_certificate: bool) {
+    match reason {
         // Logged for all stores together.
-        Obstacle::NoAnswer | Obstacle::InUse { is_new: false, .. } => {}
-        Obstacle::InUse { refusal, .. } => {
+        RetryReason::NoAnswer | RetryReason::InUse { is_new: false, .. } => {}
+        RetryReason::InUse { refusal, .. } => {
             tracing::warn!(%refusal, "the masters refuse this store for now: waiting for the end of its last lease")
         }
-        Obstacle::NoCertificate => tracing::warn!("{NO_CERTIFICATE}"),
-        Obstacle::OldConnection(refusal) => tracing::warn!(%refusal, "connecting to the masters again"),
-        Obstacle::WrongMasters(refusal) => {
+        RetryReason::NoCertificate => tracing::warn!("{NO_CERTIFICATE}"),
+        RetryReason::OldConnection(refusal) => tracing::warn!(%refusal, "connecting to the masters again"),
+        RetryReason::WrongMasters(refusal) => {
             let remedy = remedy(refusal, has_certificate);
             tracing::warn!(%refusal, "the masters refuse this server; {remedy}")
         }
-        Obstacle::OldMasters(generation) => {
+        RetryReason::OldMasters(generation) => {
             let (known, path) = (shard.meta.generation, shard.path.display());
             tracing::error!(generation, known, %path, "these masters are older than the last recovery: stop them for good")
         }
@@ -295,9 +297,9 @@ fn log_obstacle(obstacle: &Obstacle, shard: &ShardHandle, has_certificate: bool)
 /// The remedy for the log if the masters refuse a chunkserver.
 fn remedy(refusal: &Refusal, has_certificate: bool) -> String {
     match refusal.code {
-        Code::CredentialRemoved => format!("it was removed from the cluster. {JOIN_AGAIN}"),
+        Code::CredentialRemoved => format!("it was removed from the cluster. {REJOIN_HINT}"),
         Code::WrongCluster if has_certificate => format!(
-            "check its addresses. If they are right, all certificates were replaced while it was down. {JOIN_AGAIN}"
+            "check its addresses. If they are right, all certificates were replaced while it was down. {REJOIN_HINT}"
         ),
         _ => "check its addresses".into(),
     }
@@ -314,12 +316,12 @@ async fn report_chunks(
         callers_file::report(server, uuid).await;
     }
     while let Some(from) = after {
-        let (answer, told) = oneshot::channel();
+        let (answer, page) = oneshot::channel();
         let stores = shard.meta.stores.iter().copied().map(StoreId).collect();
         let cluster = RememberedCluster { generation: shard.meta.generation, stores };
         let _ = shard.to.send(ToShard::ListChunks { uuid, cluster, after: from, answer });
-        let request = told.await.context("the shard has ended")?;
-        after = match ask(&server.sessions, &request, BEAT_LIMIT).await {
+        let request = page.await.context("the shard has ended")?;
+        after = match ask(&server.lease_conn, &request, HEARTBEAT_TIMEOUT).await {
             Ok(StoreReply::RequestChunks { after }) => after,
             // The store registers again, and the masters then say where to continue.
             _ => None,

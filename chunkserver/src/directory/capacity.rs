@@ -1,7 +1,7 @@
 //! The capacity of a store. It can change at any time, since other programs may use the same disk.
 
 use crate::directory::DataDir;
-use crate::io::disk::room;
+use crate::io::disk::usable_space;
 use chunkserver_core::Stats;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// How often the free space of a disk is checked.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The device of the file system of each store that this server has opened, by the store's position in the configuration.
 #[derive(Clone, Default)]
@@ -50,7 +50,7 @@ impl DiskShare {
             stores_on_disk: stores_on_disk.into(),
             device: dir.dev_ino.0,
             devices,
-            free: Arc::new(AtomicU64::new(room(&dir.path)?)),
+            free: Arc::new(AtomicU64::new(usable_space(&dir.path)?)),
         })
     }
 
@@ -64,16 +64,16 @@ impl DiskShare {
     /// Maximum number of bytes that the store can hold, if nobody else takes more of the disk.
     pub fn capacity(&self, stats: &Stats) -> u64 {
         let segments = u64::from(self.segments().min(stats.segments_left));
-        stats.used_bytes + stats.room_bytes + segments * self.segment_bytes
+        stats.used_bytes + stats.usable_bytes + segments * self.segment_bytes
     }
 
     /// Checks the free space periodically.
     pub async fn watch(self) -> Infallible {
         loop {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             let dir = self.dir.clone();
             // Ignore errors here: if the disk has failed, its next operation reports that.
-            if let Ok(Ok(free)) = tokio::task::spawn_blocking(move || room(&dir)).await {
+            if let Ok(Ok(free)) = tokio::task::spawn_blocking(move || usable_space(&dir)).await {
                 self.free.store(free, Ordering::Relaxed);
             }
         }
@@ -96,7 +96,7 @@ mod tests {
             devices: devices.clone(),
             free: free.clone(),
         };
-        let mut stats = Stats { used_bytes: 40, room_bytes: 50, segments_left: 9, ..Stats::default() };
+        let mut stats = Stats { used_bytes: 40, usable_bytes: 50, segments_left: 9, ..Stats::default() };
         assert_eq!(share.capacity(&stats), 40 + 50 + 300);
         stats.segments_left = 2;
         assert_eq!(share.capacity(&stats), 40 + 50 + 200, "it may have only two more segments");

@@ -1,6 +1,6 @@
 //! The server's credential. Each data directory has a copy, so that no single disk matters.
 
-use crate::directory::write_small;
+use crate::directory::write_atomically;
 use anyhow::{Context, anyhow};
 use common::ClusterId;
 use common::wire::Caller;
@@ -18,7 +18,7 @@ pub const FILE: &str = "credential.toml";
 pub const EARLIER_FILE: &str = "credential-earlier.toml";
 /// While the server asks for its first certificate, this file has the key for it. After a crash, the masters give a
 /// certificate only for the same key.
-pub const BEGUN_FILE: &str = "credential-begun.toml";
+pub const PENDING_KEY_FILE: &str = "credential-begun.toml";
 
 /// While a server whose certificate was refused joins again, this file has the key and the certificate that will replace
 /// the refused one.
@@ -54,7 +54,7 @@ impl CredentialText {
 
 impl CredentialCopy {
     /// The credential for connections with clients and other stores.
-    fn shown(&self) -> &Arc<Credential> {
+    fn presented_to_peers(&self) -> &Arc<Credential> {
         &self.earlier.as_ref().unwrap_or(&self.latest).credential
     }
 }
@@ -99,11 +99,11 @@ pub fn replace(dir: &Path, copy: &CredentialCopy) -> anyhow::Result<()> {
     let is_there =
         |name, text: &str| std::fs::read_to_string(dir.join(name)).is_ok_and(|found| found == text);
     if !is_there(FILE, &copy.latest.text) {
-        write_small(dir, FILE, &copy.latest.text)?;
+        write_atomically(dir, FILE, &copy.latest.text)?;
     }
     match &copy.earlier {
         Some(earlier) if !is_there(EARLIER_FILE, &earlier.text) => {
-            write_small(dir, EARLIER_FILE, &earlier.text)
+            write_atomically(dir, EARLIER_FILE, &earlier.text)
         }
         Some(_) => Ok(()),
         None => match std::fs::remove_file(dir.join(EARLIER_FILE)) {
@@ -143,7 +143,7 @@ impl OwnCredential {
     /// Replaces the credential for all connections from now on.
     pub fn set(&self, copy: CredentialCopy) {
         self.to_masters.set(copy.latest.credential.clone());
-        self.to_others.set(copy.shown().clone());
+        self.to_others.set(copy.presented_to_peers().clone());
         *self.copy.lock() = Some(copy);
     }
 
@@ -190,10 +190,11 @@ mod tests {
             toml::to_string(&authority.credential(ClusterId(0xaa), &[], who).0).unwrap()
         };
         let (second, fifth) = (of(2), of(5));
-        write_small(dir.path(), EARLIER_FILE, &second).unwrap();
-        let shown = || read(dir.path()).unwrap().unwrap().shown().principal().unwrap().to_string();
+        write_atomically(dir.path(), EARLIER_FILE, &second).unwrap();
+        let shown =
+            || read(dir.path()).unwrap().unwrap().presented_to_peers().principal().unwrap().to_string();
         for (latest, expected) in [(&second, "cs2"), (&fifth, "cs5")] {
-            write_small(dir.path(), FILE, latest).unwrap();
+            write_atomically(dir.path(), FILE, latest).unwrap();
             assert_eq!(shown(), expected);
         }
         assert!(read(dir.path()).unwrap().unwrap().earlier.is_none());

@@ -1,7 +1,7 @@
 //! The time of a store's last complete scrub. The file `scrubbed` in the store's directory has this time as its
 //! modification time, so that it survives restarts.
 
-use crate::io::disk::own_file;
+use crate::io::disk::private_file_options;
 use std::io;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -23,7 +23,7 @@ pub fn read(dir: &Path) -> SystemTime {
 /// Records a time. If that fails, the store only seems to have been scrubbed earlier than it was.
 pub fn record(dir: &Path, at: SystemTime) {
     let set = || -> io::Result<()> {
-        own_file().write(true).create(true).truncate(false).open(dir.join(FILE))?.set_modified(at)
+        private_file_options().write(true).create(true).truncate(false).open(dir.join(FILE))?.set_modified(at)
     };
     if let Err(error) = set() {
         tracing::debug!(%error, dir = %dir.display(), "cannot record the time of the scrub");

@@ -25,47 +25,49 @@ const SMALL_MAX: usize = 4;
 
 /// Buffers for whole fragments lie together in huge pages of this size: the kernel looks up each page of a buffer for every
 /// access to a disk or socket.
-const AREA_BYTES: usize = 2 << 20;
-const AREA: Layout = match Layout::from_size_align(AREA_BYTES, AREA_BYTES) {
+const HUGE_PAGE_BYTES: usize = 2 << 20;
+const HUGE_PAGE_LAYOUT: Layout = match Layout::from_size_align(HUGE_PAGE_BYTES, HUGE_PAGE_BYTES) {
     Ok(layout) => layout,
     Err(_) => panic!("a power of two"),
 };
 
 /// Memory of several buffers. It is freed with the last of them.
-struct Area(NonNull<u8>);
+struct HugePage(NonNull<u8>);
 
 // SAFETY: only the buffers use the memory, each its own part.
-unsafe impl Send for Area {}
-// SAFETY: an `Area` gives no access to its memory; only the buffers do, each to its own part.
-unsafe impl Sync for Area {}
+unsafe impl Send for HugePage {}
+// SAFETY: an `HugePage` gives no access to its memory; only the buffers do, each to its own part.
+unsafe impl Sync for HugePage {}
 
-impl Area {
+impl HugePage {
     /// New buffers for whole fragments.
     fn buffers() -> impl Iterator<Item = AlignedBuf> {
         // SAFETY: the layout's size is not zero.
-        let Some(start) = NonNull::new(unsafe { alloc(AREA) }) else { handle_alloc_error(AREA) };
+        let Some(start) = NonNull::new(unsafe { alloc(HUGE_PAGE_LAYOUT) }) else {
+            handle_alloc_error(HUGE_PAGE_LAYOUT)
+        };
         // SAFETY: the memory was just allocated, in whole pages. Without huge pages, the call fails, and all is only slower. All
         // bytes are initialised before they are used.
         unsafe {
-            libc::madvise(start.as_ptr().cast(), AREA_BYTES, libc::MADV_HUGEPAGE);
-            start.write_bytes(0, AREA_BYTES);
+            libc::madvise(start.as_ptr().cast(), HUGE_PAGE_BYTES, libc::MADV_HUGEPAGE);
+            start.write_bytes(0, HUGE_PAGE_BYTES);
         }
-        let area = Arc::new(Area(start));
-        (0..AREA_BYTES / PIECE_BYTES_MAX).map(move |n| AlignedBuf {
+        let huge_page = Arc::new(HugePage(start));
+        (0..HUGE_PAGE_BYTES / PIECE_BYTES_MAX).map(move |n| AlignedBuf {
             // SAFETY: the offset lies within the area.
             ptr: unsafe { start.add(n * PIECE_BYTES_MAX) },
             capacity: PIECE_BYTES_MAX,
-            area: Some(area.clone()),
+            huge_page: Some(huge_page.clone()),
         })
     }
 }
 
-impl Drop for Area {
+impl Drop for HugePage {
     fn drop(&mut self) {
         // SAFETY: allocated with this layout, in whole pages, and no buffer is left. The allocator alone would keep the pages.
         unsafe {
-            libc::madvise(self.0.as_ptr().cast(), AREA_BYTES, libc::MADV_DONTNEED);
-            dealloc(self.0.as_ptr(), AREA);
+            libc::madvise(self.0.as_ptr().cast(), HUGE_PAGE_BYTES, libc::MADV_DONTNEED);
+            dealloc(self.0.as_ptr(), HUGE_PAGE_LAYOUT);
         }
     }
 }
@@ -73,16 +75,16 @@ impl Drop for Area {
 /// Buffers that are kept for reuse.
 struct Pool {
     pieces: Vec<AlignedBuf>,
-    /// How many buffers at the start of `pieces` have been unused since `counted`.
+    /// How many buffers at the start of `pieces` have been unused since `counted_at`.
     unused: usize,
-    counted: Option<Instant>,
+    counted_at: Option<Instant>,
     /// The list at index `n` contains buffers of `n + 1` blocks.
     small: [Vec<AlignedBuf>; SMALL_BLOCKS],
 }
 
 impl Pool {
     /// The list for buffers of this size, and its maximum length. `None` if this size is not kept.
-    fn of(&mut self, capacity: usize) -> Option<(&mut Vec<AlignedBuf>, usize)> {
+    fn free_list(&mut self, capacity: usize) -> Option<(&mut Vec<AlignedBuf>, usize)> {
         match capacity {
             PIECE_BYTES_MAX => Some((&mut self.pieces, POOLED_MAX)),
             _ => Some((self.small.get_mut((capacity / BLOCK_BYTES).checked_sub(1)?)?, SMALL_MAX)),
@@ -92,7 +94,7 @@ impl Pool {
 
 thread_local! {
     static POOL: RefCell<Pool> =
-        const { RefCell::new(Pool { pieces: vec![], unused: 0, counted: None, small: [const { vec![] }; SMALL_BLOCKS] }) };
+        const { RefCell::new(Pool { pieces: vec![], unused: 0, counted_at: None, small: [const { vec![] }; SMALL_BLOCKS] }) };
 }
 
 /// Initialised memory that is aligned to a block.
@@ -100,7 +102,7 @@ pub struct AlignedBuf {
     ptr: NonNull<u8>,
     capacity: usize,
     /// The area to which the memory belongs, if it was not allocated alone.
-    area: Option<Arc<Area>>,
+    huge_page: Option<Arc<HugePage>>,
 }
 
 // SAFETY: the buffer owns its memory alone, as a `Vec` does.
@@ -117,9 +119,9 @@ impl AlignedBuf {
         let capacity = if is_piece { PIECE_BYTES_MAX } else { capacity };
         let kept = POOL.with_borrow_mut(|pool| {
             pool.unused = pool.unused.min(pool.pieces.len().saturating_sub(is_piece.into()));
-            let (list, _) = pool.of(capacity)?;
+            let (list, _) = pool.free_list(capacity)?;
             if is_piece && list.is_empty() {
-                list.extend(Area::buffers());
+                list.extend(HugePage::buffers());
             }
             list.pop()
         });
@@ -128,7 +130,7 @@ impl AlignedBuf {
 
     /// An empty buffer without memory.
     pub fn none() -> AlignedBuf {
-        AlignedBuf { ptr: NonNull::dangling(), capacity: 0, area: None }
+        AlignedBuf { ptr: NonNull::dangling(), capacity: 0, huge_page: None }
     }
 
     fn fresh(capacity: usize) -> AlignedBuf {
@@ -136,7 +138,7 @@ impl AlignedBuf {
         // SAFETY: the layout's size is not zero.
         let ptr = unsafe { alloc_zeroed(layout) };
         let Some(ptr) = NonNull::new(ptr) else { handle_alloc_error(layout) };
-        AlignedBuf { ptr, capacity, area: None }
+        AlignedBuf { ptr, capacity, huge_page: None }
     }
 
     fn layout(capacity: usize) -> Layout {
@@ -162,7 +164,7 @@ impl AlignedBuf {
     pub fn recycle(self) {
         // If the thread is ending, its pool is gone, and the memory is freed.
         let _ = POOL.try_with(|pool| {
-            if let Some((list, max)) = pool.borrow_mut().of(self.capacity)
+            if let Some((list, max)) = pool.borrow_mut().free_list(self.capacity)
                 && list.len() < max
             {
                 list.push(self);
@@ -193,7 +195,7 @@ impl DerefMut for AlignedBuf {
 
 impl Drop for AlignedBuf {
     fn drop(&mut self) {
-        if self.capacity > 0 && self.area.is_none() {
+        if self.capacity > 0 && self.huge_page.is_none() {
             // SAFETY: allocated with just this layout, freed once.
             unsafe { dealloc(self.ptr.as_ptr(), Self::layout(self.capacity)) }
         }
@@ -217,9 +219,9 @@ impl Drop for Pooled {
 /// Frees this thread's buffers for whole fragments if they are not needed any more. Call it regularly.
 pub fn free_unused(now: Instant) {
     POOL.with_borrow_mut(|pool| {
-        if pool.counted.is_none_or(|then| now.duration_since(then) >= UNUSED_MAX) {
+        if pool.counted_at.is_none_or(|then| now.duration_since(then) >= UNUSED_MAX) {
             pool.pieces.drain(..pool.unused);
-            (pool.unused, pool.counted) = (pool.pieces.len(), Some(now));
+            (pool.unused, pool.counted_at) = (pool.pieces.len(), Some(now));
         }
     });
 }
@@ -237,18 +239,18 @@ mod tests {
 
     #[test]
     fn areas_are_freed_when_fewer_buffers_are_needed() {
-        let (start, per_area) = (Instant::now(), AREA_BYTES / PIECE_BYTES_MAX);
+        let (start, per_area) = (Instant::now(), HUGE_PAGE_BYTES / PIECE_BYTES_MAX);
         let use_at_once = |count| {
             let buffers: Vec<_> = (0..count).map(|_| AlignedBuf::new(PIECE_BYTES_MAX)).collect();
             let areas: Vec<_> =
-                buffers.iter().map(|buf| Arc::downgrade(buf.area.as_ref().unwrap())).collect();
+                buffers.iter().map(|buf| Arc::downgrade(buf.huge_page.as_ref().unwrap())).collect();
             buffers.into_iter().for_each(AlignedBuf::recycle);
             areas
         };
         let areas = use_at_once(3 * per_area);
         let left_after = |periods| {
             free_unused(start + UNUSED_MAX * periods);
-            areas.iter().filter(|area| area.strong_count() > 0).count() / per_area
+            areas.iter().filter(|huge_page| huge_page.strong_count() > 0).count() / per_area
         };
         assert_eq!([left_after(0), left_after(0)], [3, 3]);
         // As the scrub does.

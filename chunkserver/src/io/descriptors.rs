@@ -8,13 +8,13 @@ use common_net::files;
 const PER_SEGMENT: u64 = 2;
 
 /// Whether an error means that no more files can be open.
-pub fn are_none_left(error: &std::io::Error) -> bool {
+pub fn is_fd_exhaustion(error: &std::io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
 }
 
 /// Limits on open files and connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Files {
+pub struct FdLimits {
     /// Connections to each data port.
     pub conns: usize,
     /// Connections of clients on this host to each store's socket for direct reads.
@@ -23,16 +23,16 @@ pub struct Files {
     pub segments: u32,
 }
 
-impl Files {
+impl FdLimits {
     /// The limits that the system allows for this many stores.
-    pub fn allowed(stores: usize) -> Files {
-        Files::divide(files::open_max(), stores.max(1) as u64)
+    pub fn allowed(stores: usize) -> FdLimits {
+        FdLimits::divide(files::open_max(), stores.max(1) as u64)
     }
 
     /// Half of the descriptors are for segments, a quarter for connections, and an eighth for direct reads.
     /// The rest is for connections to other stores, logs and checkpoints.
-    fn divide(limit: u64, stores: u64) -> Files {
-        Files {
+    fn divide(limit: u64, stores: u64) -> FdLimits {
+        FdLimits {
             conns: files::conns_max(CONNS_MAX, limit, stores),
             local_conns: files::conns_max(LOCAL_CONNS_MAX, limit, 2 * stores),
             segments: (limit / 2 / PER_SEGMENT / stores).clamp(1, u32::MAX.into()) as u32,
@@ -47,14 +47,14 @@ mod tests {
     #[test]
     fn all_files_together_stay_within_the_limit() {
         for (limit, stores) in [(1024, 1), (1024, 6), (20_000, 2), (1 << 20, 36), (u64::MAX, 1)] {
-            let files = Files::divide(limit, stores);
+            let files = FdLimits::divide(limit, stores);
             let each =
                 files.conns as u64 + files.local_conns as u64 + PER_SEGMENT * u64::from(files.segments);
             assert!(each * stores <= limit / 8 * 7 + 7, "{files:?} of {limit} for {stores}");
         }
         assert_eq!(
-            Files::divide(1 << 20, 1),
-            Files { conns: CONNS_MAX, local_conns: LOCAL_CONNS_MAX, segments: 1 << 18 }
+            FdLimits::divide(1 << 20, 1),
+            FdLimits { conns: CONNS_MAX, local_conns: LOCAL_CONNS_MAX, segments: 1 << 18 }
         );
     }
 }

@@ -2,7 +2,7 @@
 //! `O_DIRECT`. Reads use the page cache, which keeps frequently read data in memory.
 
 use crate::io::buffers::AlignedBuf;
-use crate::io::descriptors::are_none_left;
+use crate::io::descriptors::is_fd_exhaustion;
 use crate::io::known_files::KnownFiles;
 use crate::io::ring;
 use bytes::Bytes;
@@ -26,7 +26,7 @@ pub const SUBDIRECTORIES: [&str; 3] = ["log", "extents", "checkpoint"];
 /// Pause before another attempt to open a file when no file descriptor was free.
 const NO_FILES_PAUSE: Duration = Duration::from_millis(200);
 /// Pause before another attempt to write a checkpoint when the disk was full.
-const NO_ROOM_PAUSE: Duration = Duration::from_secs(1);
+const DISK_FULL_PAUSE: Duration = Duration::from_secs(1);
 
 /// The backend for disk and network I/O.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +38,7 @@ pub enum Engine {
 }
 
 /// An open file of the store, twice: for direct writes, and for reads through the page cache.
-struct Open {
+struct OpenFile {
     direct: Rc<SharedFile>,
     cached: Rc<SharedFile>,
 }
@@ -51,7 +51,7 @@ pub struct Disk {
     engine: Engine,
     dir: PathBuf,
     known: KnownFiles,
-    files: RefCell<BTreeMap<FileRef, Rc<Open>>>,
+    files: RefCell<BTreeMap<FileRef, Rc<OpenFile>>>,
 }
 
 /// The path of a file of the store.
@@ -64,7 +64,7 @@ pub fn path_of(dir: &Path, file: FileRef) -> PathBuf {
 }
 
 /// Options with which files of a store are created: only its own user may access them.
-pub fn own_file() -> OpenOptions {
+pub fn private_file_options() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.mode(0o600);
     options
@@ -74,14 +74,14 @@ pub fn own_file() -> OpenOptions {
 /// still carry out its writes. Each keeps the file open and thus the lock, and the next process waits for
 /// that before it reads (`dir::open`).
 fn open_direct(path: &Path, make: bool, empty: bool) -> io::Result<File> {
-    let file = common_net::disk::open_direct(own_file().create(make).truncate(empty), 0, path)?;
+    let file = common_net::disk::open_direct(private_file_options().create(make).truncate(empty), 0, path)?;
     rustix::fs::flock(&file, FlockOperation::NonBlockingLockShared)?;
     Ok(file)
 }
 
 /// Whether an error means that there is no space at the moment: the disk is full, or the user's quota is
 /// exceeded.
-fn is_for_want_of_room(error: &io::Error) -> bool {
+fn is_out_of_space(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
@@ -90,7 +90,7 @@ fn is_for_want_of_room(error: &io::Error) -> bool {
 /// their data would be written twice.
 pub fn allocate(dir: &Path, file: FileRef, len: u64) -> io::Result<()> {
     let path = path_of(dir, file);
-    if room(dir)? < len {
+    if usable_space(dir)? < len {
         return Err(io::Error::from_raw_os_error(libc::ENOSPC));
     }
     let open = open_direct(&path, true, true)?;
@@ -128,7 +128,7 @@ pub fn space(dir: &Path) -> io::Result<(u64, u64)> {
 }
 
 /// Free bytes that segments may take. The rest is left to other programs.
-pub fn room(dir: &Path) -> io::Result<u64> {
+pub fn usable_space(dir: &Path) -> io::Result<u64> {
     let (all, free) = space(dir)?;
     Ok(free.saturating_sub(DISK_RESERVE_BYTES.min(all / 8)))
 }
@@ -144,12 +144,12 @@ impl Disk {
         Ok(disk)
     }
 
-    async fn open(&self, file: FileRef) -> io::Result<Rc<Open>> {
+    async fn open(&self, file: FileRef) -> io::Result<Rc<OpenFile>> {
         loop {
             match self.try_open(file) {
                 // Retry: many connections can exhaust the descriptors. The disk and its data are intact. If it lasts, the disk
                 // seems to hang, and the store has no lease until it is over.
-                Err(error) if are_none_left(&error) => {
+                Err(error) if is_fd_exhaustion(&error) => {
                     let path = path_of(&self.dir, file);
                     tracing::warn!(%error, path = %path.display(), "too many open files: waiting; raise LimitNOFILE");
                     tokio::time::sleep(NO_FILES_PAUSE).await;
@@ -159,7 +159,7 @@ impl Disk {
         }
     }
 
-    fn try_open(&self, file: FileRef) -> io::Result<Rc<Open>> {
+    fn try_open(&self, file: FileRef) -> io::Result<Rc<OpenFile>> {
         if let Some(open) = self.files.borrow().get(&file) {
             return Ok(open.clone());
         }
@@ -245,10 +245,10 @@ impl Disk {
     async fn write(&self, file: FileRef, offset: u64, data: Bytes, durable: bool) -> io::Result<()> {
         loop {
             match self.try_write(file, offset, data.clone(), durable).await {
-                Err(error) if is_for_want_of_room(&error) && is_checkpoint(file) => {
+                Err(error) if is_out_of_space(&error) && is_checkpoint(file) => {
                     let path = path_of(&self.dir, file);
                     tracing::warn!(%error, path = %path.display(), "no space for a checkpoint: waiting; free some space on the disk");
-                    tokio::time::sleep(NO_ROOM_PAUSE).await;
+                    tokio::time::sleep(DISK_FULL_PAUSE).await;
                 }
                 done => return done,
             }
@@ -298,7 +298,7 @@ fn is_checkpoint(file: FileRef) -> bool {
 
 /// Whether this operation may take long without the disk counting as hung: allocation and release of
 /// segments, and checkpoints.
-pub fn may_wait(op: &DiskOp) -> bool {
+pub fn may_be_slow(op: &DiskOp) -> bool {
     is_checkpoint(op.file) || matches!(op.kind, DiskKind::Allocate { .. } | DiskKind::Release)
 }
 
@@ -311,9 +311,9 @@ pub fn open_cached(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-fn open_pair(direct: File, cached: File) -> Rc<Open> {
+fn open_pair(direct: File, cached: File) -> Rc<OpenFile> {
     let shared = |file| Rc::new(Arc::new(file));
-    Rc::new(Open { direct: shared(direct), cached: shared(cached) })
+    Rc::new(OpenFile { direct: shared(direct), cached: shared(cached) })
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
@@ -374,8 +374,8 @@ mod tests {
     #[test]
     fn a_quota_that_is_used_up_is_a_full_disk() {
         for errno in [libc::ENOSPC, libc::EDQUOT] {
-            assert!(is_for_want_of_room(&io::Error::from_raw_os_error(errno)));
+            assert!(is_out_of_space(&io::Error::from_raw_os_error(errno)));
         }
-        assert!(!is_for_want_of_room(&io::Error::from_raw_os_error(libc::EIO)));
+        assert!(!is_out_of_space(&io::Error::from_raw_os_error(libc::EIO)));
     }
 }

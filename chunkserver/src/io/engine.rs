@@ -7,7 +7,7 @@ pub fn ring(choice: EngineChoice) -> anyhow::Result<Option<tokio_uring::Runtime>
     if choice == EngineChoice::Threads {
         return Ok(None);
     }
-    let error = match as_the_kernel_can(new_ring) {
+    let error = match with_single_issuer_fallback(new_ring) {
         Ok(ring) => return Ok(Some(ring)),
         Err(error) => error,
     };
@@ -38,13 +38,13 @@ fn new_ring(has_single_issuer: bool) -> std::io::Result<tokio_uring::Runtime> {
 /// Creates a ring like that of a store, and removes it again.
 pub fn check_ring() -> std::io::Result<()> {
     // Use a new thread: the caller may be inside a tokio runtime, where another runtime cannot be dropped.
-    let made = std::thread::spawn(|| as_the_kernel_can(new_ring).map(drop));
+    let made = std::thread::spawn(|| with_single_issuer_fallback(new_ring).map(drop));
     made.join().unwrap_or_else(|_| Err(std::io::Error::other("the thread that tried it has panicked")))
 }
 
 /// Before Linux 6.0, the kernel refuses `IORING_SETUP_SINGLE_ISSUER`, which it does not know. A ring without
 /// it costs little more.
-fn as_the_kernel_can<T>(new: impl Fn(bool) -> std::io::Result<T>) -> std::io::Result<T> {
+fn with_single_issuer_fallback<T>(new: impl Fn(bool) -> std::io::Result<T>) -> std::io::Result<T> {
     match new(true) {
         Err(error) if error.kind() == std::io::ErrorKind::InvalidInput => new(false),
         done => done,
@@ -62,8 +62,8 @@ mod tests {
             true => Err(Error::from_raw_os_error(libc::EINVAL)),
             false => Ok("a ring"),
         };
-        assert_eq!(as_the_kernel_can(linux_5_19).unwrap(), "a ring");
-        let forbidden = as_the_kernel_can(|_| Err::<(), _>(Error::from_raw_os_error(libc::EPERM)));
+        assert_eq!(with_single_issuer_fallback(linux_5_19).unwrap(), "a ring");
+        let forbidden = with_single_issuer_fallback(|_| Err::<(), _>(Error::from_raw_os_error(libc::EPERM)));
         assert_eq!(forbidden.unwrap_err().kind(), ErrorKind::PermissionDenied);
     }
 }

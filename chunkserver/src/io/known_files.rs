@@ -12,18 +12,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Interval between checks of the directory against the expected files.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A file as it is in the directory.
 #[derive(Clone, Copy, Debug)]
-struct Found {
+struct FoundFile {
     inode: u64,
     bytes: u64,
 }
 
 /// The expected inode and minimum size of a file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Known {
+struct ExpectedFile {
     /// `None` as long as the store has not succeeded in creating the file.
     inode: Option<u64>,
     bytes_min: u64,
@@ -32,9 +32,9 @@ struct Known {
     is_resizing: bool,
 }
 
-impl Known {
+impl ExpectedFile {
     /// Describes how the file differs from the expectation, if it does.
-    fn harm(&self, found: Option<&Found>) -> Option<&'static str> {
+    fn mismatch(&self, found: Option<&FoundFile>) -> Option<&'static str> {
         let inode = self.inode?;
         match found.filter(|found| found.inode == inode) {
             None => Some(GONE),
@@ -50,7 +50,7 @@ const GONE: &str = "deleted, moved or replaced";
 #[derive(Clone)]
 pub struct KnownFiles {
     dir: PathBuf,
-    files: Arc<Mutex<BTreeMap<PathBuf, Known>>>,
+    files: Arc<Mutex<BTreeMap<PathBuf, ExpectedFile>>>,
 }
 
 impl KnownFiles {
@@ -71,7 +71,7 @@ impl KnownFiles {
         operation: impl FnOnce() -> io::Result<()>,
     ) -> io::Result<()> {
         self.change(path, |known| {
-            *known = Known { bytes_min: 0, resizes: known.resizes + 1, is_resizing: true, ..*known }
+            *known = ExpectedFile { bytes_min: 0, resizes: known.resizes + 1, is_resizing: true, ..*known }
         });
         let inode = operation().and_then(|()| Ok(std::fs::metadata(path)?.ino()));
         self.change(path, |known| {
@@ -83,13 +83,13 @@ impl KnownFiles {
         inode.map(drop)
     }
 
-    fn change(&self, path: &Path, how: impl FnOnce(&mut Known)) {
+    fn change(&self, path: &Path, how: impl FnOnce(&mut ExpectedFile)) {
         how(self.files.lock().entry(path.into()).or_default());
     }
 
     /// Returns a message about the first lost or truncated file. If there is none, records the new files and
     /// lengths.
-    fn look(&self) -> io::Result<Option<String>> {
+    fn check(&self) -> io::Result<Option<String>> {
         let loss = |path: &Path, harm| Some(format!("{} was {harm} while the store ran", path.display()));
         let before = self.files.lock().clone();
         let mut found = BTreeMap::new();
@@ -112,7 +112,7 @@ impl KnownFiles {
             if known.is_resizing || known.resizes != before.get(path).map_or(0, |known| known.resizes) {
                 continue;
             }
-            if let Some(harm) = known.harm(found.get(path)) {
+            if let Some(harm) = known.mismatch(found.get(path)) {
                 return Ok(loss(path, harm));
             }
             if let Some(found) = found.get(path) {
@@ -128,7 +128,7 @@ impl KnownFiles {
         loop {
             let known = self.clone();
             // The thread is only cancelled when the process ends.
-            let Ok(looked) = tokio::task::spawn_blocking(move || known.look()).await else {
+            let Ok(looked) = tokio::task::spawn_blocking(move || known.check()).await else {
                 return std::future::pending().await;
             };
             match looked {
@@ -141,18 +141,18 @@ impl KnownFiles {
                 }
                 Err(_) => {}
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-fn list(dir: &Path, found: &mut BTreeMap<PathBuf, Found>) -> io::Result<()> {
+fn list(dir: &Path, found: &mut BTreeMap<PathBuf, FoundFile>) -> io::Result<()> {
     for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
         // The store's own files have numbers as names. Other programs may leave files here for a while.
         if entry.file_name().as_encoded_bytes().iter().all(u8::is_ascii_digit) {
             let file = entry.metadata()?;
-            found.insert(entry.path(), Found { inode: file.ino(), bytes: file.len() });
+            found.insert(entry.path(), FoundFile { inode: file.ino(), bytes: file.len() });
         }
     }
     Ok(())
@@ -186,7 +186,7 @@ mod tests {
         SUBDIRECTORIES.iter().for_each(|sub| fs::create_dir(dir.path().join(sub)).unwrap());
         for new in ["meta.toml", "log/0000", "checkpoint/1", "extents/000001"] {
             fs::write(dir.path().join(new), "data").unwrap();
-            assert_eq!(known.look().unwrap(), None);
+            assert_eq!(known.check().unwrap(), None);
         }
         (dir, known)
     }
@@ -195,7 +195,7 @@ mod tests {
     fn assert_lost(known: &KnownFiles, path: &Path, harm: &str) {
         for _ in 0..2 {
             assert_eq!(
-                known.look().unwrap(),
+                known.check().unwrap(),
                 Some(format!("{} was {harm} while the store ran", path.display()))
             );
         }
@@ -218,9 +218,9 @@ mod tests {
             let (dir, known) = store();
             let foreign = dir.path().join("extents/.notes.swp");
             fs::write(&foreign, "").unwrap();
-            assert_eq!(known.look().unwrap(), None);
+            assert_eq!(known.check().unwrap(), None);
             delete(&foreign);
-            assert_eq!(known.look().unwrap(), None);
+            assert_eq!(known.check().unwrap(), None);
             harm(&dir.path().join(name));
             assert_lost(&known, &dir.path().join(name), said);
         }
@@ -244,13 +244,13 @@ mod tests {
         let (old, new) = (dir.path().join("extents/000001"), dir.path().join("extents/000002"));
         let empty = || {
             fs::write(&old, "")?;
-            assert_eq!(known.look()?, None);
+            assert_eq!(known.check()?, None);
             Ok(())
         };
         known.resize(&old, 0, empty).unwrap();
         for path in [&old, &new] {
             assert!(known.resize(path, 4, || Err(ErrorKind::StorageFull.into())).is_err());
-            assert_eq!(known.look().unwrap(), None);
+            assert_eq!(known.check().unwrap(), None);
         }
     }
 }

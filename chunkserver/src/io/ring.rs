@@ -11,9 +11,9 @@ use std::os::fd::AsRawFd;
 use std::rc::Rc;
 use tokio_uring::{OneshotOutputTransform, UnsubmittedOneshot};
 
-struct Keep<K>(std::marker::PhantomData<K>);
+struct KeepAlive<K>(std::marker::PhantomData<K>);
 
-impl<K> OneshotOutputTransform for Keep<K> {
+impl<K> OneshotOutputTransform for KeepAlive<K> {
     type Output = (io::Result<usize>, K);
     type StoredData = K;
 
@@ -32,7 +32,7 @@ impl<K> OneshotOutputTransform for Keep<K> {
 /// Everything that `sqe` points to (descriptors, buffers) must be owned by `keep` and must not
 /// move when `keep` does.
 async unsafe fn submit<K: Unpin + 'static>(sqe: squeue::Entry, keep: K) -> (io::Result<usize>, K) {
-    UnsubmittedOneshot::new(keep, Keep(std::marker::PhantomData), sqe).submit().await
+    UnsubmittedOneshot::new(keep, KeepAlive(std::marker::PhantomData), sqe).submit().await
 }
 
 /// Writes at an offset. If `durable`, the data is durable when this returns.

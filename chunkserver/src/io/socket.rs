@@ -3,7 +3,7 @@
 use crate::io::buffers::AlignedBuf;
 use crate::io::disk::Engine;
 use crate::io::ring;
-use crate::io::tls::{Sealed, Space};
+use crate::io::tls::{RecvBuffer, TlsSession};
 use bytes::Bytes;
 use common::wire::frame::MAGIC;
 use common::{ClusterId, PeerIdentity, PublicKey};
@@ -31,13 +31,13 @@ enum Io {
 pub struct Sock {
     io: Io,
     /// The TLS state. Never hold a borrow across an await, since the sender and the receiver share it.
-    tls: Rc<RefCell<Option<Sealed>>>,
+    tls: Rc<RefCell<Option<TlsSession>>>,
 }
 
 /// Maximum number of parts that are sent at once.
 const PARTS_MAX: usize = 64;
 /// If the TLS handshake on a unix socket takes longer, TCP is tried in parallel.
-const LOCAL_LIMIT: Duration = Duration::from_millis(100);
+const LOCAL_HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(100);
 /// Maximum bytes of incomplete handshake messages that are buffered.
 const HANDSHAKE_BYTES_MAX: usize = 64 * 1024;
 /// Number of bytes to receive at once during a handshake.
@@ -164,31 +164,31 @@ impl Sock {
         limit: Duration,
         engine: Engine,
     ) -> io::Result<Sock> {
-        let far = async {
+        let tcp = async {
             let sock = Sock::connect_tcp(addr, limit, engine).await?;
             let _limit = sock.close_after(limit);
-            sock.call(with, expected).await?;
+            sock.client_handshake(with, expected).await?;
             Ok(sock)
         };
         let Some(stream) = local_socket::connect_any_user(addr) else {
-            return far.await;
+            return tcp.await;
         };
         // Any process can listen under the abstract name of an address, and then refuse, or never answer.
-        let near = Sock::new(stream, engine)?;
-        let _limit = near.close_after(limit);
-        let mut called = pin!(near.call(with, expected));
-        match tokio::time::timeout(LOCAL_LIMIT, &mut called).await {
-            Ok(Ok(())) => Ok(near.clone()),
-            Ok(Err(_)) => far.await,
+        let local = Sock::new(stream, engine)?;
+        let _limit = local.close_after(limit);
+        let mut called = pin!(local.client_handshake(with, expected));
+        match tokio::time::timeout(LOCAL_HANDSHAKE_TIMEOUT, &mut called).await {
+            Ok(Ok(())) => Ok(local.clone()),
+            Ok(Err(_)) => tcp.await,
             Err(_) => tokio::select! {
-                Ok(()) = called => Ok(near.clone()),
-                far = far => far,
+                Ok(()) = called => Ok(local.clone()),
+                tcp = tcp => tcp,
             },
         }
     }
 
     /// The client side of the TLS handshake. The error is `Unsupported` if the server replies without TLS.
-    async fn call(&self, with: &Credential, expected: Expected) -> io::Result<()> {
+    async fn client_handshake(&self, with: &Credential, expected: Expected) -> io::Result<()> {
         let mut tls = Tls::calling(with, expected).map_err(io::Error::other)?;
         let mut received = vec![];
         loop {
@@ -198,7 +198,7 @@ impl Sock {
             let (taken, is_complete) = shaken.map_err(io::Error::other)?;
             received.drain(..taken);
             if is_complete {
-                *self.tls.borrow_mut() = Some(Sealed::new(tls, &received));
+                *self.tls.borrow_mut() = Some(TlsSession::new(tls, &received));
                 return Ok(());
             }
             let is_first = received.is_empty();
@@ -229,7 +229,7 @@ impl Sock {
             self.io.send_all(vec![shaken.send.into()]).await?;
             (tls, received) = (shaken.tls, shaken.rest);
             if shaken.is_complete {
-                *self.tls.borrow_mut() = Some(Sealed::new(tls, &received));
+                *self.tls.borrow_mut() = Some(TlsSession::new(tls, &received));
                 return Ok(true);
             }
         }
@@ -249,23 +249,23 @@ impl Sock {
 
     /// The member on the other side, by its certificate. `None` without TLS.
     pub fn identity(&self, cluster: ClusterId) -> Option<PeerIdentity> {
-        self.sealed(|sealed| sealed.identity(cluster))
+        self.with_tls(|sealed| sealed.identity(cluster))
     }
 
     /// The authority that has signed the certificate of the other side. `None` without TLS.
     pub fn signer(&self, with: &Credential) -> Option<PublicKey> {
-        self.sealed(|sealed| sealed.signer(with)).flatten()
+        self.with_tls(|sealed| sealed.signer(with)).flatten()
     }
 
     /// The process at the other end, as `Header.request` of a `Hello` names it; 0 if it is on another host.
     pub fn other_process(&self) -> u64 {
-        if self.is_sealed() { local_socket::other_process(&*self.io.socket()) } else { 0 }
+        if self.is_tls() { local_socket::other_process(&*self.io.socket()) } else { 0 }
     }
 
     /// Whether the caller's `Hello` names this process, which shows that no proxy relays the local
     /// connection.
     pub fn is_direct(&self, named: u64) -> bool {
-        self.is_sealed() && local_socket::is_this_process(&*self.io.socket(), named)
+        self.is_tls() && local_socket::is_this_process(&*self.io.socket(), named)
     }
 
     /// Continues without TLS. Returns false if encrypted data is left, which must not be: the other side has to
@@ -305,7 +305,7 @@ impl Sock {
     ) -> (io::Result<usize>, AlignedBuf) {
         let mut at = from;
         loop {
-            match self.sealed(|sealed| sealed.open(&mut buf[at..to])) {
+            match self.with_tls(|sealed| sealed.open(&mut buf[at..to])) {
                 None => return self.io.recv(buf, from, to, all).await,
                 Some(Ok(bytes)) => at += bytes,
                 Some(Err(error)) => return (Err(io::Error::other(error)), buf),
@@ -323,41 +323,42 @@ impl Sock {
 
     /// Receives ciphertext. `missing` is the number of plaintext bytes that the caller still needs.
     async fn receive(&self, missing: usize, all: bool) -> io::Result<usize> {
-        let Some(Space { buf, from, to, all }) = self.sealed(|sealed| sealed.space(missing, all)) else {
+        let Some(RecvBuffer { buf, from, to, all }) = self.with_tls(|sealed| sealed.space(missing, all))
+        else {
             return Ok(0);
         };
         let (got, buf) = self.io.recv(buf, from, to, all).await;
-        self.sealed(|sealed| sealed.received(buf, *got.as_ref().unwrap_or(&0)));
+        self.with_tls(|sealed| sealed.received(buf, *got.as_ref().unwrap_or(&0)));
         got
     }
 
     /// With TLS, waits until data has arrived, or the connection has ended. Meanwhile the caller needs no
     /// buffer. Returns at once without TLS, or if there is data.
     pub async fn wait(&self) {
-        if self.sealed(|sealed| sealed.has_data()) == Some(false) {
+        if self.with_tls(|sealed| sealed.has_data()) == Some(false) {
             // `recv` returns the end of the connection, or the error, again.
             let _ = self.receive(0, false).await;
         }
     }
 
     /// Whether the connection uses TLS.
-    pub fn is_sealed(&self) -> bool {
+    pub fn is_tls(&self) -> bool {
         self.tls.borrow().is_some()
     }
 
-    fn sealed<T>(&self, with: impl FnOnce(&mut Sealed) -> T) -> Option<T> {
+    fn with_tls<T>(&self, with: impl FnOnce(&mut TlsSession) -> T) -> Option<T> {
         self.tls.borrow_mut().as_mut().map(with)
     }
 
     /// Sends all of this data.
     pub async fn send_all(&self, data: Vec<Bytes>) -> io::Result<()> {
-        if !self.is_sealed() {
+        if !self.is_tls() {
             return self.io.send_all(data).await;
         }
         let mut data: VecDeque<Bytes> = data.into();
         data.retain(|part| !part.is_empty());
         while !data.is_empty() {
-            let Some(records) = self.sealed(|sealed| sealed.seal(&mut data)) else {
+            let Some(records) = self.with_tls(|sealed| sealed.seal(&mut data)) else {
                 return Err(io::ErrorKind::NotConnected.into());
             };
             self.io.send_all(vec![records.map_err(io::Error::other)?]).await?;

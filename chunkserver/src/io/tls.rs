@@ -18,7 +18,7 @@ const SMALL_BYTES: usize = 64 * 1024;
 const SPARE_BYTES: usize = 64;
 
 /// The TLS state of a connection.
-pub struct Sealed {
+pub struct TlsSession {
     tls: Tls,
     /// `incoming[from..to]` was received and not yet decrypted.
     incoming: AlignedBuf,
@@ -27,7 +27,7 @@ pub struct Sealed {
 }
 
 /// Where to receive more data.
-pub struct Space {
+pub struct RecvBuffer {
     pub buf: AlignedBuf,
     pub from: usize,
     pub to: usize,
@@ -35,12 +35,12 @@ pub struct Space {
     pub all: bool,
 }
 
-impl Sealed {
+impl TlsSession {
     /// Wraps a completed handshake. `received` is the ciphertext that arrived behind it.
-    pub fn new(tls: Tls, received: &[u8]) -> Sealed {
+    pub fn new(tls: Tls, received: &[u8]) -> TlsSession {
         let mut incoming = AlignedBuf::new(received.len().max(IDLE_BYTES));
         incoming[..received.len()].copy_from_slice(received);
-        Sealed { tls, incoming, from: 0, to: received.len() }
+        TlsSession { tls, incoming, from: 0, to: received.len() }
     }
 
     /// The member on the other side, by its certificate.
@@ -73,7 +73,7 @@ impl Sealed {
 
     /// Lends out the buffer to receive more ciphertext. `missing` is the number of plaintext bytes still
     /// needed. `received` must be called next.
-    pub fn space(&mut self, missing: usize, all: bool) -> Space {
+    pub fn space(&mut self, missing: usize, all: bool) -> RecvBuffer {
         let held = self.to - self.from;
         let size = match missing {
             0 if held == 0 => IDLE_BYTES,
@@ -93,7 +93,7 @@ impl Sealed {
         let follows = missing.saturating_sub(held).min(buf.len() - held);
         let all = all && follows > 0;
         let end = if all { held + follows } else { buf.len() };
-        Space { buf, from: held, to: end, all }
+        RecvBuffer { buf, from: held, to: end, all }
     }
 
     /// Takes the buffer back, into which this many bytes were received.

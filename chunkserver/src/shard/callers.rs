@@ -29,17 +29,17 @@ pub fn may_send(
 }
 
 /// The access to a chunk that a client's request needs.
-struct Needed {
+struct RequiredAccess {
     handle: ChunkHandle,
     write: bool,
     /// Whether a client that is limited to a directory may send the request at all.
-    limited: bool,
+    allows_limited: bool,
 }
 
-impl Needed {
+impl RequiredAccess {
     /// The match has no wildcard, so that each new kind of request needs an explicit decision.
-    fn of(msg: &ClientChunk) -> Needed {
-        let (handle, write, limited) = match msg {
+    fn of(msg: &ClientChunk) -> RequiredAccess {
+        let (handle, write, allows_limited) = match msg {
             ClientChunk::Read { handle, .. }
             | ClientChunk::ReadStrip { handle, .. }
             | ClientChunk::Stat { handle } => (handle, false, true),
@@ -52,7 +52,7 @@ impl Needed {
             // Clients that are limited to a directory may not fork, and copy the data instead.
             ClientChunk::Fork { handle, .. } => (handle, true, false),
         };
-        Needed { handle: *handle, write, limited }
+        RequiredAccess { handle: *handle, write, allows_limited }
     }
 }
 
@@ -91,13 +91,13 @@ impl ServedCallers {
         capability: Option<&Capability>,
     ) -> Result<(), Code> {
         let PeerIdentity::Member { who: Principal::Client(client), .. } = identity else { return Ok(()) };
-        let needed = Needed::of(msg);
+        let needed = RequiredAccess::of(msg);
         match self.clients.get(client) {
             None => Err(Code::Busy),
             Some(StoreRight::Write) => Ok(()),
             Some(StoreRight::Read) if needed.write => Err(Code::NoRight),
             Some(StoreRight::Read) => Ok(()),
-            Some(StoreRight::Capability) if !needed.limited => Err(Code::NoRight),
+            Some(StoreRight::Capability) if !needed.allows_limited => Err(Code::NoRight),
             Some(StoreRight::Capability) => match capability {
                 Some(capability) if self.allows(capability, *client, epoch, &needed) => Ok(()),
                 // The client gets a fresh capability when it requests the chunk's `Config` from the masters.
@@ -106,7 +106,13 @@ impl ServedCallers {
         }
     }
 
-    fn allows(&self, capability: &Capability, client: ClientNumber, epoch: Epoch, needed: &Needed) -> bool {
+    fn allows(
+        &self,
+        capability: &Capability,
+        client: ClientNumber,
+        epoch: Epoch,
+        needed: &RequiredAccess,
+    ) -> bool {
         let number = capability::number_of(capability);
         let key = self.keys.iter().find(|(known, _)| *known == number);
         (capability::allows_writing(capability) || !needed.write)
@@ -125,7 +131,7 @@ impl ServedCallers {
     }
 
     /// Whether this caller was served before this list replaced `earlier`, and is not any more.
-    pub fn ends(&self, earlier: &ServedCallers, identity: &PeerIdentity) -> bool {
+    pub fn revokes(&self, earlier: &ServedCallers, identity: &PeerIdentity) -> bool {
         match identity {
             PeerIdentity::Member { who: Principal::Client(client), .. } => {
                 earlier.clients.contains_key(client) && !self.clients.contains_key(client)
@@ -190,7 +196,7 @@ mod tests {
         }
         let clients = vec![(ClientNumber(1), StoreRight::Read)];
         let now = ServedCallers::from(AccessList { clients, ..AccessList::default() });
-        let ended = [1, 2, 4].map(|id| now.ends(&earlier, &client(id)));
+        let ended = [1, 2, 4].map(|id| now.revokes(&earlier, &client(id)));
         // Client 4 is not named yet.
         assert_eq!(ended, [false, true, false]);
     }
@@ -211,7 +217,7 @@ mod tests {
         for (who, is_removed) in table {
             let identity = PeerIdentity::Member { who, key: PublicKey::default() };
             assert_eq!(served.has_removed(&identity), is_removed, "{who}");
-            assert_eq!(served.ends(&ServedCallers::default(), &identity), is_removed, "{who}");
+            assert_eq!(served.revokes(&ServedCallers::default(), &identity), is_removed, "{who}");
         }
     }
 

@@ -1,7 +1,7 @@
 //! Counts the requests and disk operations of a store since it was opened. The store's own thread increments plain
 //! numbers, and copies them into each `Report`, so the data path has no lock or atomic.
 
-use crate::shard::queue::READ_MAX;
+use crate::shard::queue::READ_TIMEOUT;
 use crate::shard::slow::SlowRequests;
 use chunkserver_core::io::{DiskKind, QueryKind};
 use common::metrics::{Histogram, Refusals};
@@ -46,9 +46,9 @@ pub struct Counters {
 
 impl Counters {
     /// Counts a response to a client that contains this many bytes of data. `began` is the time at which the request
-    /// was received; `None` if the connection has forgotten the request after `READ_MAX`.
+    /// was received; `None` if the connection has forgotten the request after `READ_TIMEOUT`.
     pub fn on_reply(&mut self, reply: &ClientChunkReply, bytes: usize, began: Option<Instant>) {
-        let took_us = began.map_or(READ_MAX, |began| began.elapsed()).as_micros() as u64;
+        let took_us = began.map_or(READ_TIMEOUT, |began| began.elapsed()).as_micros() as u64;
         match reply {
             ClientChunkReply::Data { .. } => {
                 self.read_bytes += bytes as u64;

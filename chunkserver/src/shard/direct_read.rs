@@ -32,7 +32,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 /// A client must send its request within this time.
-const ASK_LIMIT: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The validity table, which clients on this host read like any other file. It is in memory.
 pub struct ValidityTable(File);
@@ -46,8 +46,8 @@ impl ValidityTable {
     }
 
     /// Writes an update. Clients see it as soon as this returns.
-    pub fn post(&self, post: ValidityUpdate) {
-        let done = match post {
+    pub fn apply(&self, update: ValidityUpdate) {
+        let done = match update {
             ValidityUpdate::Head(head) => self.0.write_all_at(&head.encode(), 0),
             ValidityUpdate::Slot { slot, token: stamp } => {
                 self.0.write_all_at(&stamp.to_le_bytes(), slot_at(slot))
@@ -64,7 +64,7 @@ pub async fn serve(
     cluster: ClusterId,
     store: StoreId,
     dir: PathBuf,
-    board: Arc<ValidityTable>,
+    validity_table: Arc<ValidityTable>,
     ticket: FileTicket,
     credentials: Credentials,
     conns_max: usize,
@@ -92,9 +92,9 @@ pub async fn serve(
             }
         };
         let Ok(place) = room.clone().try_acquire_owned() else { continue };
-        let (dir, board, credentials) = (dir.clone(), board.clone(), credentials.clone());
+        let (dir, validity_table, credentials) = (dir.clone(), validity_table.clone(), credentials.clone());
         conns.spawn(async move {
-            if let Err(error) = answer(stream, &dir, &board, &ticket, &credentials).await {
+            if let Err(error) = answer(stream, &dir, &validity_table, &ticket, &credentials).await {
                 tracing::debug!(%error, %store, "a local read request failed");
             }
             drop(place);
@@ -119,7 +119,7 @@ async fn answer(
 ) -> io::Result<()> {
     common_net::local_socket::check_user(&stream)?;
     let asked = receive(&mut stream, ticket, credentials);
-    let (wanted, answer) = tokio::time::timeout(ASK_LIMIT, asked).await??;
+    let (wanted, answer) = tokio::time::timeout(REQUEST_TIMEOUT, asked).await??;
     match wanted {
         FileRequest::ValidityTable => send(&stream, &answer, &validity_table.0)?,
         FileRequest::Segment(n) => send(&stream, &answer, &open_cached(&path_of(dir, FileRef::Extents(n)))?)?,
@@ -153,13 +153,13 @@ async fn receive(
 }
 
 /// Sends a descriptor. The socket of a new connection always has space for it.
-fn send(stream: &UnixStream, said: &[u8], file: &File) -> io::Result<()> {
+fn send(stream: &UnixStream, reply: &[u8], file: &File) -> io::Result<()> {
     let mut room = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut descriptors = SendAncillaryBuffer::new(&mut room);
     let files = [file.as_fd()];
     assert!(descriptors.push(SendAncillaryMessage::ScmRights(&files)), "there is room for one");
-    let sent = sendmsg(stream, &[IoSlice::new(said)], &mut descriptors, SendFlags::NOSIGNAL)?;
-    if sent == said.len() { Ok(()) } else { Err(io::ErrorKind::WriteZero.into()) }
+    let sent = sendmsg(stream, &[IoSlice::new(reply)], &mut descriptors, SendFlags::NOSIGNAL)?;
+    if sent == reply.len() { Ok(()) } else { Err(io::ErrorKind::WriteZero.into()) }
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use crate::shard::Shard;
 use crate::shard::callers::{ServedCallers, may_send};
 use crate::shard::queue::Queue;
 use crate::shard::reader::Reader;
-use crate::shard::slow::Began;
+use crate::shard::slow::PendingRequest;
 use bytes::Bytes;
 use chunkserver_core::io::Input;
 use common::wire::chunk_chunk::Peer;
@@ -22,9 +22,9 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 /// A client or store must send its greeting within this time.
-const HELLO_LIMIT: Duration = Duration::from_secs(5);
+const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a connection from an unknown store waits for a table of stores that lists it.
-const TABLE_LIMIT: Duration = Duration::from_secs(1);
+const TABLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Refusal for a caller without TLS.
 const NEEDS_CREDENTIAL: &str =
     "this cluster needs a credential file; an administrator makes one with `cairn admin client add`";
@@ -35,7 +35,7 @@ pub async fn accept(shard: Rc<Shard>, listener: std::net::TcpListener) {
     let listener = Listener::new(listener, shard.engine).expect("a bound listener can be used");
     // Accept nothing before the first access list arrives. Callers wait in the listen backlog.
     if shard.credentials.get().is_some() {
-        shard.has_list.notified().await;
+        shard.access_list_ready.notified().await;
     }
     let far = async {
         loop {
@@ -53,8 +53,8 @@ pub async fn accept(shard: Rc<Shard>, listener: std::net::TcpListener) {
 async fn admit(shard: &Rc<Shard>, accepted: std::io::Result<TcpStream>) {
     let accepted = accepted.and_then(|stream| Sock::new(stream, shard.engine));
     // Other errors affect only this caller, for example if it has closed the connection already.
-    let is_deaf = accepted.as_ref().is_err_and(descriptors::are_none_left);
-    shard.not_accepting_since.set(is_deaf.then(|| shard.not_accepting_since.get().unwrap_or_else(now)));
+    let is_out_of_fds = accepted.as_ref().is_err_and(descriptors::is_fd_exhaustion);
+    shard.not_accepting_since.set(is_out_of_fds.then(|| shard.not_accepting_since.get().unwrap_or_else(now)));
     match accepted {
         Ok(sock) => {
             let place = shard.newcomers.place().await;
@@ -71,7 +71,7 @@ async fn admit(shard: &Rc<Shard>, accepted: std::io::Result<TcpStream>) {
 /// the caller is accepted.
 async fn serve(shard: Rc<Shard>, sock: Sock, place: Place) {
     let conn = shard.next_conn();
-    let queue = Rc::new(Queue::of(&shard.owed));
+    let queue = Rc::new(Queue::of(&shard.unsent));
     let writer = tokio::task::spawn_local({
         let (queue, sock) = (queue.clone(), sock.clone());
         async move { queue.write_to(&sock).await }
@@ -93,7 +93,8 @@ async fn connection(
     sock: Sock,
     place: Place,
 ) -> Result<(), Refusal> {
-    let limit = sock.close_when(async move { drop(tokio::time::timeout(HELLO_LIMIT, place.ended()).await) });
+    let limit =
+        sock.close_when(async move { drop(tokio::time::timeout(HELLO_TIMEOUT, place.ended()).await) });
     let identity = match shard.credentials.get() {
         None => PeerIdentity::Open,
         Some(with) => match sock.accept(&with).await {
@@ -113,7 +114,7 @@ async fn connection(
     let mut reader = Reader::new(sock.clone());
     let is_hello = |header: &Header| if header.kind == Kind::Hello { Ok(()) } else { Err(Code::Unexpected) };
     let Some(first) = reader.allowed_frame(is_hello).await? else { return Ok(()) };
-    if identity != PeerIdentity::Open && !sock.is_sealed() {
+    if identity != PeerIdentity::Open && !sock.is_tls() {
         // Use `UnknownVersion`, because older clients print that refusal and do not retry.
         return Err(Refusal::new(Code::UnknownVersion, NEEDS_CREDENTIAL));
     }
@@ -124,7 +125,7 @@ async fn connection(
     let version = hello.agree()?;
     let caller = AuthorizedCaller { identity, caller: hello.caller, unknown_since: Cell::new(None) };
     caller.wait_for_table(shard).await?;
-    let Ok(_place) = shard.members.try_acquire() else { return Ok(()) };
+    let Ok(_place) = shard.conn_slots.try_acquire() else { return Ok(()) };
     drop(limit);
     let named = first.header.request;
     let is_direct = sock.is_direct(named);
@@ -210,7 +211,7 @@ impl AuthorizedCaller {
                     shard.table_changed.notified().await;
                 }
             };
-            if tokio::time::timeout(TABLE_LIMIT, changed).await.is_ok() {
+            if tokio::time::timeout(TABLE_TIMEOUT, changed).await.is_ok() {
                 return Ok(());
             }
         }
@@ -233,13 +234,13 @@ async fn frames(
     caller: &AuthorizedCaller,
     reader: &mut Reader,
 ) -> Result<(), Code> {
-    let judge = |header: &Header| match header.kind {
+    let check_header = |header: &Header| match header.kind {
         _ if header.cluster != shard.cluster => Err(Code::WrongCluster),
         kind if !caller.may_send(shard, kind) => Err(Code::NoRight),
         Kind::ClientChunk | Kind::LimitedRequest | Kind::Peer => Ok(()),
         _ => Err(Code::Unexpected),
     };
-    while let Some(frame) = reader.allowed_frame(judge).await? {
+    while let Some(frame) = reader.allowed_frame(check_header).await? {
         match (&caller.caller, frame.header.kind) {
             (Caller::Store(from), Kind::Peer) => {
                 let msg: Peer = wire::decode(&frame.body)?;
@@ -270,12 +271,12 @@ async fn frames(
                         if let ClientChunk::Read { handle, len, .. }
                         | ClientChunk::ReadStrip { handle, len, .. } = msg
                         {
-                            if !shard.owed.room(len as usize).await {
-                                shard.conns.borrow().values().for_each(|queue| queue.make_room());
+                            if !shard.unsent.wait_for_space(len as usize).await {
+                                shard.conns.borrow().values().for_each(|queue| queue.exclude_if_stalled());
                             }
-                            queue.reads(request, len as usize, handle);
+                            queue.begin_read(request, len as usize, handle);
                         } else if let ClientChunk::Write { request: number, handle, .. } = msg {
-                            let began = Began { at: Instant::now(), handle, request: Some(number) };
+                            let began = PendingRequest { at: Instant::now(), handle, request: Some(number) };
                             queue.writes.borrow_mut().insert(request, began);
                         }
                         shard.feed(Input::Client { conn, request, epoch, snapshot, msg, data: frame.payload })
@@ -286,7 +287,7 @@ async fn frames(
                         queue.push(wire::frame(shard.cluster, request, 0, &refused, 0), vec![]);
                     }
                 }
-                queue.taken().await;
+                queue.wait_until_drained().await;
             }
             _ => return Err(Code::Unexpected),
         }

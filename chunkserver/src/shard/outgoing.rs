@@ -28,10 +28,10 @@ pub enum LinkClass {
 }
 
 /// Time limit for making a connection, and for the greeting on it.
-const DIAL: Duration = Duration::from_millis(300);
+const DIAL_TIMEOUT: Duration = Duration::from_millis(300);
 /// After a failed attempt, the masters have this long to name another address. The next attempt waits for
 /// that, or until this time is over.
-const NEW_ADDRESS: Duration = Duration::from_millis(100);
+const NEW_ADDRESS_WAIT: Duration = Duration::from_millis(100);
 
 /// Queues a message to another store. The first message makes the connection.
 pub fn send(shard: &Rc<Shard>, to: StoreId, msg: &Peer, data: Vec<Bytes>) {
@@ -53,7 +53,7 @@ pub fn send(shard: &Rc<Shard>, to: StoreId, msg: &Peer, data: Vec<Bytes>) {
 
 /// Ends the connections to stores that have other addresses in a new table. If such a store's host is gone, TCP would
 /// notice it late. A connection to the new address is made at once.
-pub fn end_moved(shard: &Shard, table: &HashMap<StoreId, (SocketAddr, ServerId)>) {
+pub fn close_moved(shard: &Shard, table: &HashMap<StoreId, (SocketAddr, ServerId)>) {
     let before = shard.table.borrow();
     let has_moved = |store: &StoreId| match (before.get(store), table.get(store)) {
         (Some((before, _)), Some((now, _))) => before != now,
@@ -66,7 +66,7 @@ pub fn end_moved(shard: &Shard, table: &HashMap<StoreId, (SocketAddr, ServerId)>
 /// be reached at its known address, the node is notified at once. The queue is still sent if the masters name
 /// another address soon.
 async fn run(shard: Rc<Shard>, to: StoreId, class: LinkClass, mut queue: Rc<Queue>) {
-    let mut mended = false;
+    let mut has_reconnected = false;
     loop {
         let sock = match dial(&shard, to).await {
             Some(sock) => sock,
@@ -77,41 +77,41 @@ async fn run(shard: Rc<Shard>, to: StoreId, class: LinkClass, mut queue: Rc<Queu
                 if known {
                     shard.feed(Input::PeerUnreachable { peer: to });
                 }
-                let Some(sock) = dial_anew(&shard, to).await else {
+                let Some(sock) = dial_new_address(&shard, to).await else {
                     queue.close();
-                    forget(&shard, to, class, &queue);
-                    shard.lost.borrow_mut().insert((to, class));
+                    remove_link(&shard, to, class, &queue);
+                    shard.failed_links.borrow_mut().insert((to, class));
                     // Notify the node again, because of messages that were queued in the meantime.
                     return shard.feed(Input::PeerUnreachable { peer: to });
                 };
-                mended = known;
+                has_reconnected = known;
                 sock
             }
         };
         // Messages that were queued before this connection was begun may be lost, too.
-        if shard.lost.borrow_mut().remove(&(to, class)) || mended {
+        if shard.failed_links.borrow_mut().remove(&(to, class)) || has_reconnected {
             shard.feed(Input::PeerReset { peer: to });
         }
-        carry(&sock, &queue).await;
+        send_until_closed(&sock, &queue).await;
         queue.close();
-        forget(&shard, to, class, &queue);
-        if mended {
+        remove_link(&shard, to, class, &queue);
+        if has_reconnected {
             // The connection broke again. The next message will show whether another connection can be made.
             return shard.feed(Input::PeerReset { peer: to });
         }
-        mended = true;
+        has_reconnected = true;
         queue = Rc::new(Queue::default());
         shard.links.borrow_mut().insert((to, class), queue.clone());
     }
 }
 
 /// A restarted store has another address. Connects to it if the masters name one.
-async fn dial_anew(shard: &Rc<Shard>, to: StoreId) -> Option<Sock> {
+async fn dial_new_address(shard: &Rc<Shard>, to: StoreId) -> Option<Sock> {
     let before = shard.table.borrow().get(&to).copied();
     shard.table_is_stale();
     // This also limits the number of attempts: the next message leads to another one, but only after this
     // time.
-    let _ = tokio::time::timeout(NEW_ADDRESS, async {
+    let _ = tokio::time::timeout(NEW_ADDRESS_WAIT, async {
         while shard.table.borrow().get(&to).copied() == before {
             shard.table_changed.notified().await;
         }
@@ -121,7 +121,7 @@ async fn dial_anew(shard: &Rc<Shard>, to: StoreId) -> Option<Sock> {
     if now == before { None } else { dial(shard, to).await }
 }
 
-fn forget(shard: &Shard, to: StoreId, class: LinkClass, queue: &Rc<Queue>) {
+fn remove_link(shard: &Shard, to: StoreId, class: LinkClass, queue: &Rc<Queue>) {
     let mut links = shard.links.borrow_mut();
     if links.get(&(to, class)).is_some_and(|q| Rc::ptr_eq(q, queue)) {
         links.remove(&(to, class));
@@ -136,13 +136,13 @@ pub async fn connect(
     engine: Engine,
 ) -> io::Result<Sock> {
     let Some(with) = credentials.get() else {
-        return Sock::connect(addr, DIAL, engine).await;
+        return Sock::connect(addr, DIAL_TIMEOUT, engine).await;
     };
-    match Sock::connect_as(addr, &with, Expected::Server(server), DIAL, engine).await {
+    match Sock::connect_as(addr, &with, Expected::Server(server), DIAL_TIMEOUT, engine).await {
         // Fall back to plaintext only if the server replied without TLS. After any other error, that would
         // expose the data needlessly.
         Err(error) if error.kind() == io::ErrorKind::Unsupported && credentials.may_call_plain() => {
-            Sock::connect(addr, DIAL, engine).await
+            Sock::connect(addr, DIAL_TIMEOUT, engine).await
         }
         connected => connected,
     }
@@ -153,7 +153,7 @@ async fn dial(shard: &Rc<Shard>, to: StoreId) -> Option<Sock> {
     let connected = connect(addr, server, &shard.credentials, shard.engine).await;
     let sock = connected.inspect_err(|error| tracing::debug!(%error, %to, %addr, "cannot connect")).ok()?;
     // For a process that hangs, the kernel still accepts connections, but no greeting arrives.
-    let _limit = sock.close_after(DIAL);
+    let _limit = sock.close_after(DIAL_TIMEOUT);
     let process = sock.other_process();
     let hello = wire::frame(shard.cluster, process, 0, &Hello::new(Caller::Store(shard.id.get())), 0);
     sock.send_all(vec![hello.into()]).await.ok()?;
@@ -170,7 +170,7 @@ async fn dial(shard: &Rc<Shard>, to: StoreId) -> Option<Sock> {
 
 /// Sends the queue until the connection ends. The other store sends nothing on it, so a read ends only with
 /// the connection.
-async fn carry(sock: &Sock, queue: &Rc<Queue>) {
+async fn send_until_closed(sock: &Sock, queue: &Rc<Queue>) {
     let reader = tokio::task::spawn_local({
         let (sock, queue) = (sock.clone(), queue.clone());
         async move {

@@ -1,7 +1,7 @@
 //! The frames that wait to be sent on a connection, and the limits on buffered replies to clients.
 
 use crate::io::socket::Sock;
-use crate::shard::slow::Began;
+use crate::shard::slow::PendingRequest;
 use bytes::Bytes;
 use common::limits::{ANSWERS_BYTES_MAX, ANSWERS_WAIT_MS, CONN_ANSWERS_BYTES_MAX, CONN_QUEUE_BYTES_MAX};
 use common::{ChunkHandle, PeerIdentity, PublicKey};
@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 
 /// After this time, a pending read no longer counts against its connection's limit, since the client has
 /// given up.
-pub(crate) const READ_MAX: Duration = Duration::from_secs(10);
+pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// If a client has received nothing for this long, its queued replies no longer count against the shard's
 /// limit.
 const IDLE_MAX: Duration = Duration::from_secs(2);
@@ -22,45 +22,45 @@ const SEND_BYTES: usize = 1024 * 1024;
 
 /// Total size of a shard's replies that are not sent yet, including those still being read from disk.
 #[derive(Default)]
-pub struct UntakenReplies {
+pub struct UnsentReplies {
     bytes: Cell<usize>,
-    fewer: Notify,
+    shrunk: Notify,
 }
 
-impl UntakenReplies {
+impl UnsentReplies {
     /// Waits until there is space for a response of this size, but not longer than `ANSWERS_WAIT_MS`. Returns
     /// whether there is space.
-    pub async fn room(&self, len: usize) -> bool {
+    pub async fn wait_for_space(&self, len: usize) -> bool {
         let until = tokio::time::Instant::now() + Duration::from_millis(ANSWERS_WAIT_MS);
         while self.bytes.get() > 0 && self.bytes.get() + len > ANSWERS_BYTES_MAX {
-            if tokio::time::timeout_at(until, self.fewer.notified()).await.is_err() {
+            if tokio::time::timeout_at(until, self.shrunk.notified()).await.is_err() {
                 return false;
             }
         }
         // Wake the next waiter, for which there may be space, too.
-        self.fewer.notify_one();
+        self.shrunk.notify_one();
         true
     }
 }
 
 /// One connection's share of the shard's unsent reply bytes.
 #[derive(Default)]
-struct UntakenByConn {
-    all: Rc<UntakenReplies>,
+struct UnsentShare {
+    all: Rc<UnsentReplies>,
     bytes: Cell<usize>,
 }
 
-impl UntakenByConn {
+impl UnsentShare {
     fn set(&self, bytes: usize) {
         let before = self.bytes.replace(bytes);
         self.all.bytes.set(self.all.bytes.get() + bytes - before);
         if bytes < before {
-            self.all.fewer.notify_one();
+            self.all.shrunk.notify_one();
         }
     }
 }
 
-impl Drop for UntakenByConn {
+impl Drop for UnsentShare {
     fn drop(&mut self) {
         self.set(0);
     }
@@ -73,28 +73,28 @@ pub struct Queue {
     pub identity: Cell<Option<PeerIdentity>>,
     /// The authority that has signed the caller's certificate.
     pub authority: Cell<Option<PublicKey>>,
-    share: UntakenByConn,
+    share: UnsentShare,
     /// When the last send completed, or the queue last became non-empty.
-    took: Cell<Option<Instant>>,
+    last_progress: Cell<Option<Instant>>,
     parts: RefCell<Vec<Bytes>>,
     bytes: Cell<usize>,
     /// Reads in progress: the size of their responses, and when they began.
-    reads: RefCell<BTreeMap<u64, (usize, Began)>>,
+    reads: RefCell<BTreeMap<u64, (usize, PendingRequest)>>,
     /// Total size of the replies to the reads in progress.
     reading: Cell<usize>,
     /// Writes in progress, and when they began.
-    pub writes: RefCell<BTreeMap<u64, Began>>,
+    pub writes: RefCell<BTreeMap<u64, PendingRequest>>,
     wake: Notify,
-    fewer: Notify,
+    shrunk: Notify,
     closed: Cell<bool>,
     /// Notified when the connection must end without sending the rest of the queue.
-    cut: Notify,
+    abort: Notify,
 }
 
 impl Queue {
     /// The queue of a client's connection.
-    pub fn of(owed: &Rc<UntakenReplies>) -> Queue {
-        Queue { share: UntakenByConn { all: owed.clone(), bytes: Cell::new(0) }, ..Queue::default() }
+    pub fn of(unsent: &Rc<UnsentReplies>) -> Queue {
+        Queue { share: UnsentShare { all: unsent.clone(), bytes: Cell::new(0) }, ..Queue::default() }
     }
 
     /// Sets one of the two counters, `bytes` or `reading`, and with it this connection's part of the total.
@@ -102,7 +102,7 @@ impl Queue {
         let before = kind.replace(bytes);
         self.share.set(self.bytes.get() + self.reading.get());
         if bytes < before {
-            self.fewer.notify_one();
+            self.shrunk.notify_one();
         }
     }
 
@@ -114,7 +114,7 @@ impl Queue {
         }
         let mut parts = self.parts.borrow_mut();
         if self.bytes.get() == 0 {
-            self.took.set(Some(Instant::now()));
+            self.last_progress.set(Some(Instant::now()));
         }
         let len = head.len() + payload.iter().map(|p| p.len()).sum::<usize>();
         self.count(&self.bytes, self.bytes.get() + len);
@@ -131,24 +131,24 @@ impl Queue {
     pub fn close(&self) {
         self.closed.set(true);
         self.wake.notify_one();
-        self.fewer.notify_one();
+        self.shrunk.notify_one();
     }
 
     /// Ends the connection at once, without sending the rest of the queue.
     pub fn end(&self) {
-        self.cut.notify_one();
+        self.abort.notify_one();
         self.close();
     }
 
     /// Accounts for the reply of a read that begins.
-    pub fn reads(&self, request: u64, bytes: usize, handle: ChunkHandle) {
-        let began = Began { at: Instant::now(), handle, request: None };
+    pub fn begin_read(&self, request: u64, bytes: usize, handle: ChunkHandle) {
+        let began = PendingRequest { at: Instant::now(), handle, request: None };
         let before = self.reads.borrow_mut().insert(request, (bytes, began));
         self.count(&self.reading, self.reading.get() + bytes - before.map_or(0, |(bytes, _)| bytes));
     }
 
     /// Stops tracking a request that was answered. Returns its entry if it was a read or a write.
-    pub fn answered(&self, request: u64) -> Option<Began> {
+    pub fn answered(&self, request: u64) -> Option<PendingRequest> {
         let read = self.reads.borrow_mut().remove(&request);
         if let Some((bytes, began)) = read {
             self.count(&self.reading, self.reading.get() - bytes);
@@ -159,24 +159,26 @@ impl Queue {
 
     /// Stops counting reads that have taken so long that no client waits for them.
     fn forget_late_reads(&self) {
-        self.reads.borrow_mut().retain(|_, (_, began)| began.at.elapsed() < READ_MAX);
+        self.reads.borrow_mut().retain(|_, (_, began)| began.at.elapsed() < READ_TIMEOUT);
         self.count(&self.reading, self.reads.borrow().values().map(|(bytes, _)| bytes).sum());
     }
 
     /// Called when other clients wait for buffer space. If this client has stopped receiving, its replies are
     /// left out of the shard's total until it resumes.
-    pub fn make_room(&self) {
+    pub fn exclude_if_stalled(&self) {
         self.forget_late_reads();
-        if self.bytes.get() > 0 && self.took.get().is_some_and(|took| took.elapsed() > IDLE_MAX) {
+        if self.bytes.get() > 0
+            && self.last_progress.get().is_some_and(|last_progress| last_progress.elapsed() > IDLE_MAX)
+        {
             self.share.set(0);
         }
     }
 
     /// Backpressure: waits until this connection's unsent replies, including reads in progress, are within
     /// its limit.
-    pub async fn taken(&self) {
+    pub async fn wait_until_drained(&self) {
         while self.bytes.get() + self.reading.get() > CONN_ANSWERS_BYTES_MAX && !self.closed.get() {
-            if tokio::time::timeout(READ_MAX, self.fewer.notified()).await.is_err() {
+            if tokio::time::timeout(READ_TIMEOUT, self.shrunk.notified()).await.is_err() {
                 self.forget_late_reads();
             }
         }
@@ -210,17 +212,17 @@ impl Queue {
                 continue;
             }
             let bytes: usize = parts.iter().map(|p| p.len()).sum();
-            let mut sending = std::pin::pin!(sock.send_all(gather(parts)));
+            let mut sending = std::pin::pin!(sock.send_all(coalesce(parts)));
             let done = tokio::select! {
                 done = &mut sending => done,
-                _ = self.cut.notified() => {
+                _ = self.abort.notified() => {
                     sock.close();
                     // Closing the socket ends the send. Its future must not be dropped before that, since the kernel uses
                     // the buffers.
                     sending.await
                 }
             };
-            self.took.set(Some(Instant::now()));
+            self.last_progress.set(Some(Instant::now()));
             self.count(&self.bytes, self.bytes.get() - bytes);
             if done.is_err() {
                 break;
@@ -232,7 +234,7 @@ impl Queue {
 }
 
 /// Joins small parts that follow one another, which saves the kernel work.
-fn gather(parts: Vec<Bytes>) -> Vec<Bytes> {
+fn coalesce(parts: Vec<Bytes>) -> Vec<Bytes> {
     const SMALL: usize = 4096;
     let mut out: Vec<Bytes> = vec![];
     let mut joined: Vec<u8> = vec![];
@@ -258,17 +260,17 @@ mod tests {
 
     #[tokio::test]
     async fn reads_wait_until_others_have_taken_their_responses_but_not_for_long() {
-        let owed = Rc::new(UntakenReplies::default());
-        assert!(owed.room(2 * ANSWERS_BYTES_MAX).await, "there are no responses to take");
-        let slow = Queue::of(&owed);
+        let unsent = Rc::new(UnsentReplies::default());
+        assert!(unsent.wait_for_space(2 * ANSWERS_BYTES_MAX).await, "there are no responses to take");
+        let slow = Queue::of(&unsent);
         slow.push(vec![0; ANSWERS_BYTES_MAX / 2], vec![]);
-        slow.reads(7, ANSWERS_BYTES_MAX / 2, ChunkHandle(1));
+        slow.begin_read(7, ANSWERS_BYTES_MAX / 2, ChunkHandle(1));
         let began = Instant::now();
-        assert!(!owed.room(1).await && began.elapsed() >= Duration::from_millis(ANSWERS_WAIT_MS));
-        let (waited, ()) = tokio::join!(owed.room(1), async { _ = slow.answered(7) });
+        assert!(!unsent.wait_for_space(1).await && began.elapsed() >= Duration::from_millis(ANSWERS_WAIT_MS));
+        let (waited, ()) = tokio::join!(unsent.wait_for_space(1), async { _ = slow.answered(7) });
         assert!(waited, "one read less");
-        slow.reads(8, ANSWERS_BYTES_MAX / 2, ChunkHandle(1));
-        let (waited, ()) = tokio::join!(owed.room(1), async { drop(slow) });
-        assert!(waited && owed.bytes.get() == 0, "the connection has ended");
+        slow.begin_read(8, ANSWERS_BYTES_MAX / 2, ChunkHandle(1));
+        let (waited, ()) = tokio::join!(unsent.wait_for_space(1), async { drop(slow) });
+        assert!(waited && unsent.bytes.get() == 0, "the connection has ended");
     }
 }

@@ -33,7 +33,7 @@ pub struct Reader {
     buf: AlignedBuf,
     from: usize,
     to: usize,
-    read: usize,
+    read_size: usize,
     /// Whether the last data filled the buffer.
     filled: bool,
 }
@@ -45,7 +45,7 @@ impl Reader {
             buf: AlignedBuf::new(BUFFER_BYTES_MIN),
             from: 0,
             to: 0,
-            read: LARGE_READ,
+            read_size: LARGE_READ,
             filled: false,
         }
     }
@@ -59,7 +59,7 @@ impl Reader {
     /// content.
     pub async fn allowed_frame(
         &mut self,
-        judge: impl FnOnce(&Header) -> Result<(), Code>,
+        check: impl FnOnce(&Header) -> Result<(), Code>,
     ) -> Result<Option<IncomingFrame>, Code> {
         if !self.fill(HEADER_BYTES).await {
             return Ok(None);
@@ -67,7 +67,7 @@ impl Reader {
         let head: &[u8; HEADER_BYTES] =
             self.buf[self.from..self.from + HEADER_BYTES].try_into().expect("64 bytes");
         let header = Header::decode(head)?;
-        judge(&header)?;
+        check(&header)?;
         self.from += HEADER_BYTES;
         let Some(body) = self.take(header.body_len as usize).await else {
             return Ok(None);
@@ -77,7 +77,7 @@ impl Reader {
         let Some(payload) = self.payload(len).await else {
             return Ok(None);
         };
-        self.read = if len > LARGE_PAYLOAD { LARGE_READ } else { SMALL_READ };
+        self.read_size = if len > LARGE_PAYLOAD { LARGE_READ } else { SMALL_READ };
         Ok(Some(IncomingFrame { header, body, payload }))
     }
 
@@ -90,7 +90,7 @@ impl Reader {
     /// connection has ended.
     async fn fill(&mut self, n: usize) -> bool {
         while self.to - self.from < n {
-            if self.is_empty() && self.sock.is_sealed() {
+            if self.is_empty() && self.sock.is_tls() {
                 // Release this buffer while the connection is idle: TLS receives into a buffer of its own.
                 std::mem::replace(&mut self.buf, AlignedBuf::none()).recycle();
                 (self.from, self.to) = (0, 0);
@@ -104,7 +104,7 @@ impl Reader {
                 self.buf.copy_within(self.from..self.to, 0);
             }
             (self.from, self.to) = (0, self.to - self.from);
-            let end = (self.to + self.read.max(n)).min(self.buf.len());
+            let end = (self.to + self.read_size.max(n)).min(self.buf.len());
             let buf = std::mem::replace(&mut self.buf, AlignedBuf::none());
             let (got, buf) = self.sock.recv(buf, self.to, end, false).await;
             self.buf = buf;
@@ -123,11 +123,11 @@ impl Reader {
         if n > SMALL_READ {
             return Some(self.payload(n).await?.to_vec());
         }
-        self.few(n).await
+        self.take_buffered(n).await
     }
 
     /// Takes `n` bytes, which must fit into the buffer.
-    async fn few(&mut self, n: usize) -> Option<Vec<u8>> {
+    async fn take_buffered(&mut self, n: usize) -> Option<Vec<u8>> {
         if !self.fill(n).await {
             return None;
         }
@@ -143,7 +143,7 @@ impl Reader {
             return Some(Bytes::new());
         }
         if len <= LARGE_PAYLOAD {
-            return self.few(len).await.map(Bytes::from);
+            return self.take_buffered(len).await.map(Bytes::from);
         }
         let mut payload = AlignedBuf::new(len);
         let here = (self.to - self.from).min(len);

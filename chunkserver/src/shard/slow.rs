@@ -6,11 +6,11 @@ use common::{ChunkHandle, RequestId, StoreId};
 use std::time::Instant;
 
 /// Number of requests in a report. The masters get them every few seconds, and keep more.
-const KEPT: usize = 16;
+const ENTRIES_MAX: usize = 16;
 
 /// A read or write in progress.
 #[derive(Clone, Copy, Debug)]
-pub struct Began {
+pub struct PendingRequest {
     /// When the request was received.
     pub at: Instant,
     pub handle: ChunkHandle,
@@ -20,8 +20,8 @@ pub struct Began {
 
 /// A request that took long.
 #[derive(Clone, Copy, Debug)]
-pub struct Slow {
-    pub began: Began,
+pub struct SlowEntry {
+    pub began: PendingRequest,
     /// When the reply was queued.
     pub answered: Instant,
     /// For a write: the last replica to acknowledge it, and when all others had, in microseconds after its
@@ -29,10 +29,10 @@ pub struct Slow {
     pub last_replica: Option<(StoreId, u64)>,
 }
 
-impl Slow {
+impl SlowEntry {
     /// Converts the entry to the form that is sent to the masters.
-    fn described(&self, store: Option<StoreId>) -> SlowRequest {
-        let Began { at, handle, request } = self.began;
+    fn to_wire(&self, store: Option<StoreId>) -> SlowRequest {
+        let PendingRequest { at, handle, request } = self.began;
         let others = self.last_replica.map(|(last, us)| (format!("durable on all but {last}"), us));
         let answered = self.answered.saturating_duration_since(at).as_micros() as u64;
         SlowRequest {
@@ -52,23 +52,23 @@ impl Slow {
 pub struct SlowRequests {
     /// Number of slow requests since the shard was started.
     count: u64,
-    last: [Option<Slow>; KEPT],
+    last: [Option<SlowEntry>; ENTRIES_MAX],
 }
 
 impl SlowRequests {
-    pub fn add(&mut self, slow: Slow) {
-        self.last[(self.count % KEPT as u64) as usize] = Some(slow);
+    pub fn add(&mut self, slow: SlowEntry) {
+        self.last[(self.count % ENTRIES_MAX as u64) as usize] = Some(slow);
         self.count += 1;
     }
 
     /// The requests added since the cursor `known`, which this call advances.
-    pub fn new_ones(&self, known: &mut u64, store: Option<StoreId>) -> Vec<SlowRequest> {
+    pub fn added_since(&self, known: &mut u64, store: Option<StoreId>) -> Vec<SlowRequest> {
         // A cursor above the count means that the shard was restarted, and counts from 0 again.
         let before = if *known > self.count { 0 } else { *known };
         *known = self.count;
-        let first = before.max(self.count.saturating_sub(KEPT as u64));
-        let new = (first..self.count).filter_map(|n| self.last[(n % KEPT as u64) as usize]);
-        new.map(|slow| slow.described(store)).collect()
+        let first = before.max(self.count.saturating_sub(ENTRIES_MAX as u64));
+        let new = (first..self.count).filter_map(|n| self.last[(n % ENTRIES_MAX as u64) as usize]);
+        new.map(|slow| slow.to_wire(store)).collect()
     }
 }
 
@@ -77,17 +77,17 @@ mod tests {
     use super::*;
     use std::time::Duration;
 
-    fn slow(handle: u64) -> Slow {
+    fn slow(handle: u64) -> SlowEntry {
         let at = Instant::now();
-        let began = Began { at, handle: ChunkHandle(handle), request: None };
-        Slow { began, answered: at + Duration::from_millis(200), last_replica: Some((StoreId(3), 1500)) }
+        let began = PendingRequest { at, handle: ChunkHandle(handle), request: None };
+        SlowEntry { began, answered: at + Duration::from_millis(200), last_replica: Some((StoreId(3), 1500)) }
     }
 
     #[test]
     fn each_request_is_reported_once_and_the_oldest_are_dropped() {
         let (mut slow_ones, mut known) = (SlowRequests::default(), 0);
         let mut reported = |slow_ones: &SlowRequests| -> Vec<u64> {
-            let new = slow_ones.new_ones(&mut known, Some(StoreId(1)));
+            let new = slow_ones.added_since(&mut known, Some(StoreId(1)));
             new.iter().map(|slow| slow.chunk.unwrap().0).collect()
         };
         assert!(reported(&slow_ones).is_empty());
@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     fn a_description_names_the_replica_that_was_waited_for() {
-        let described = slow(7).described(None);
+        let described = slow(7).to_wire(None);
         let steps = vec![("durable on all but s3".to_owned(), 1500), ("answered".to_owned(), 200_000)];
         assert_eq!((described.kind.as_str(), described.steps), ("Read", steps));
     }

@@ -34,7 +34,7 @@ impl Context {
             // The sender repeats the fragment, which is here already. It gets its answer when the whole chain
             // has the fragment.
             known.upstream = Some(upstream);
-            known.awaits = next;
+            known.awaited_store = next;
         } else {
             if self.staged.is_full(data.len()) {
                 return self.notify_upstream(request, index, upstream, Some(Code::Busy));
@@ -58,17 +58,18 @@ impl Context {
     /// A fragment is written on this store. If it completes a write for which a `Write` or `Apply` waits, returns that
     /// chunk.
     pub fn on_piece_written(&mut self, request: RequestId, index: u16) -> Option<ChunkHandle> {
-        self.staged.written(request, index);
+        self.staged.mark_written(request, index);
         self.confirm_piece(request, index);
-        self.staged.complete(request).and_then(|_| self.staged.wanted_by(request))
+        self.staged.complete_len(request).and_then(|_| self.staged.waiting_chunk(request))
     }
 
     /// The next store of the chain has a fragment, together with all later ones, or refuses it.
     pub fn on_piece_staged(&mut self, from: StoreId, request: RequestId, index: u16, refused: Option<Code>) {
-        let Some(piece) = self.staged.get_mut(request, index).filter(|p| p.awaits == Some(from)) else {
+        let Some(piece) = self.staged.get_mut(request, index).filter(|p| p.awaited_store == Some(from))
+        else {
             return;
         };
-        piece.awaits = None;
+        piece.awaited_store = None;
         if refused.is_none() {
             self.confirm_piece(request, index);
         } else if let Some(upstream) = piece.upstream.take() {
@@ -85,7 +86,7 @@ impl Context {
 
     /// Confirms a fragment to its sender if this store and all later ones in the chain have written it.
     fn confirm_piece(&mut self, request: RequestId, index: u16) {
-        if let Some(upstream) = self.staged.ready(request, index) {
+        if let Some(upstream) = self.staged.take_sender_if_ready(request, index) {
             self.notify_upstream(request, index, upstream, None);
         }
     }

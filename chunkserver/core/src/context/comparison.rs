@@ -14,11 +14,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Retry interval of the request for the last record. Connections to a store that has just started may not
 /// exist yet.
-const ASK_AGAIN: Span = Span::from_ms(APPLY_TIMEOUT_MS / 5);
+const RETRY_INTERVAL: Span = Span::from_ms(APPLY_TIMEOUT_MS / 5);
 
 /// How long reads skip waiting for a store that timed out, if no other replica has replied. The store may
 /// have restarted since.
-const SILENCE_KNOWN: Span = Span::from_ms(2 * APPLY_TIMEOUT_MS);
+const SILENT_PEER_TTL: Span = Span::from_ms(2 * APPLY_TIMEOUT_MS);
 
 /// Whether a replica has all writes that were acknowledged before this process began.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub(crate) enum Completeness {
     /// The replica was not compared with another replica yet.
     Unchecked,
     /// Another replica has a later record, which may be committed.
-    Doubtful,
+    PossiblyBehind,
     Complete,
     /// The replica lacks a committed record. It answers no read, and the masters replace it.
     Incomplete,
@@ -34,7 +34,7 @@ pub(crate) enum Completeness {
 
 /// A pending request to the other replicas of a chunk for their last record.
 #[derive(Clone, Debug)]
-struct Question {
+struct PendingComparison {
     nonce: u64,
     began: Time,
     awaited: Vec<StoreId>,
@@ -44,7 +44,7 @@ struct Question {
 /// The comparisons that are in progress.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Comparisons {
-    open: BTreeMap<ChunkHandle, Question>,
+    open: BTreeMap<ChunkHandle, PendingComparison>,
     /// Stores whose last request timed out, and when: they are down, or run an older build. They still get
     /// requests, but reads do not wait for them.
     silent: BTreeMap<StoreId, Time>,
@@ -54,12 +54,12 @@ impl Comparisons {
     /// Whether reads of this chunk wait for an answer. A store that was just started may have outdated addresses, so
     /// failed connections alone do not end the wait.
     fn awaits_answer(&self, handle: ChunkHandle, unreachable: &BTreeSet<StoreId>) -> bool {
-        let Some(question) = self.open.get(&handle) else { return false };
+        let Some(comparison) = self.open.get(&handle) else { return false };
         let is_away = |peer| match self.silent.get(peer) {
-            Some(since) => question.has_answer || question.began < *since + SILENCE_KNOWN,
-            None => question.has_answer && unreachable.contains(peer),
+            Some(since) => comparison.has_answer || comparison.began < *since + SILENT_PEER_TTL,
+            None => comparison.has_answer && unreachable.contains(peer),
         };
-        !question.awaited.iter().all(is_away)
+        !comparison.awaited.iter().all(is_away)
     }
 }
 
@@ -69,18 +69,20 @@ impl Context {
     pub fn compare(&mut self, handle: ChunkHandle, awaited: Vec<StoreId>) -> bool {
         if !awaited.is_empty() && !self.comparisons.open.contains_key(&handle) {
             let (nonce, began) = (self.store.next_nonce(), self.now);
-            self.comparisons.open.insert(handle, Question { nonce, began, awaited, has_answer: false });
-            self.ask_last_record(handle);
+            self.comparisons
+                .open
+                .insert(handle, PendingComparison { nonce, began, awaited, has_answer: false });
+            self.request_last_record(handle);
         }
         self.comparisons.awaits_answer(handle, &self.peers.unreachable)
     }
 
-    fn ask_last_record(&mut self, handle: ChunkHandle) {
-        let Question { nonce, awaited, .. } = self.comparisons.open[&handle].clone();
+    fn request_last_record(&mut self, handle: ChunkHandle) {
+        let PendingComparison { nonce, awaited, .. } = self.comparisons.open[&handle].clone();
         for to in awaited {
             self.send(to, Peer::AskCommit { handle, epoch: ASK_LAST_RECORD, nonce });
         }
-        self.timers.set(self.now + ASK_AGAIN, Timer::Compare(handle));
+        self.timers.set(self.now + RETRY_INTERVAL, Timer::Compare(handle));
     }
 
     /// Another replica has answered, and `is_ahead` if it has a later record than this store. Returns the result if that
@@ -93,27 +95,27 @@ impl Context {
         is_ahead: bool,
     ) -> Option<Completeness> {
         self.comparisons.silent.remove(&from);
-        let question = self.comparisons.open.get_mut(&handle).filter(|q| q.nonce == nonce)?;
-        question.awaited.retain(|peer| *peer != from);
-        question.has_answer = true;
+        let comparison = self.comparisons.open.get_mut(&handle).filter(|q| q.nonce == nonce)?;
+        comparison.awaited.retain(|peer| *peer != from);
+        comparison.has_answer = true;
         if !is_ahead && self.comparisons.awaits_answer(handle, &self.peers.unreachable) {
             return None;
         }
         self.comparisons.open.remove(&handle);
-        Some(if is_ahead { Completeness::Doubtful } else { Completeness::Complete })
+        Some(if is_ahead { Completeness::PossiblyBehind } else { Completeness::Complete })
     }
 
     /// Retries the request, or ends the comparison without the missing replies and returns its result.
     pub fn on_comparison_timer(&mut self, handle: ChunkHandle) -> Option<Completeness> {
-        let question = self.comparisons.open.get(&handle)?;
-        let is_over = self.now >= question.began + Span::from_ms(APPLY_TIMEOUT_MS);
+        let comparison = self.comparisons.open.get(&handle)?;
+        let is_over = self.now >= comparison.began + Span::from_ms(APPLY_TIMEOUT_MS);
         if is_over {
-            self.comparisons.silent.extend(question.awaited.iter().map(|peer| (*peer, self.now)));
+            self.comparisons.silent.extend(comparison.awaited.iter().map(|peer| (*peer, self.now)));
         }
         let is_complete =
-            question.has_answer && !self.comparisons.awaits_answer(handle, &self.peers.unreachable);
+            comparison.has_answer && !self.comparisons.awaits_answer(handle, &self.peers.unreachable);
         if !is_complete && !is_over {
-            self.ask_last_record(handle);
+            self.request_last_record(handle);
             return None;
         }
         self.comparisons.open.remove(&handle);
@@ -129,12 +131,13 @@ mod tests {
     fn a_store_waits_again_for_replicas_that_were_down_a_while_ago() {
         let (handle, peers, gave_up) = (ChunkHandle(1), [StoreId(2), StoreId(3)], Time(1));
         let waits = |began, has_answer| {
-            let question = Question { nonce: 1, began, awaited: peers.to_vec(), has_answer };
+            let comparison = PendingComparison { nonce: 1, began, awaited: peers.to_vec(), has_answer };
             let silent = peers.map(|peer| (peer, gave_up)).into();
-            Comparisons { open: [(handle, question)].into(), silent }.awaits_answer(handle, &BTreeSet::new())
+            Comparisons { open: [(handle, comparison)].into(), silent }
+                .awaits_answer(handle, &BTreeSet::new())
         };
         assert!(!waits(gave_up, false), "the only live replica serves reads");
-        assert!(waits(gave_up + SILENCE_KNOWN, false), "the others may have been started since");
-        assert!(!waits(gave_up + SILENCE_KNOWN, true), "one answer is enough");
+        assert!(waits(gave_up + SILENT_PEER_TTL, false), "the others may have been started since");
+        assert!(!waits(gave_up + SILENT_PEER_TTL, true), "one answer is enough");
     }
 }

@@ -33,15 +33,15 @@ const IDLE_MS: u64 = 1000;
 const SAMPLES_MAX: usize = 64;
 /// The learned latency without copies moves towards each new measurement by this part (an eighth) of the
 /// difference.
-const FOLLOWS: u64 = 8;
+const BASELINE_SMOOTHING: u64 = 8;
 /// While copies go on, they are slowed down to the minimum rate this often, for this many periods, to measure
 /// the latencies without them.
-const LOOK_EVERY_MS: u64 = 30_000;
-const LOOK_PERIODS: u32 = 5;
+const PROBE_INTERVAL_MS: u64 = 30_000;
+const PROBE_PERIODS: u32 = 5;
 /// Latencies may grow to this percentage of those without copies. The compared value is smoothed: each period
-/// moves it by a quarter of the difference (`GROWTH_FOLLOWS`), and counts for at most `GROWTH_MAX` percent.
+/// moves it by a quarter of the difference (`GROWTH_SMOOTHING`), and counts for at most `GROWTH_MAX` percent.
 const GROWTH_PERCENT: u64 = 200;
-const GROWTH_FOLLOWS: u64 = 4;
+const GROWTH_SMOOTHING: u64 = 4;
 const GROWTH_MAX: u64 = 800;
 /// Rate at which copies begin while clients are active, in bytes per second.
 const FIRST_RATE: u64 = 32 << 20;
@@ -54,24 +54,25 @@ struct Gauge {
     /// The measurements of this period, in nanoseconds.
     samples: Vec<u64>,
     /// The latency without copies, in nanoseconds. 0 means that it is not known yet.
-    quiet_ns: u64,
+    baseline_ns: u64,
 }
 
 impl Gauge {
     /// Ends the period. Returns its third quartile as a percentage of the latency without copies.
-    fn judge(&mut self, learn: bool) -> Option<u64> {
+    fn end_period(&mut self, learn: bool) -> Option<u64> {
         let mut samples = std::mem::take(&mut self.samples);
         if samples.len() < SAMPLES_MIN {
             return None;
         }
         let at = samples.len() * 3 / 4;
         let now = *samples.select_nth_unstable(at).1;
-        if self.quiet_ns == 0 {
-            self.quiet_ns = now;
+        if self.baseline_ns == 0 {
+            self.baseline_ns = now;
         } else if learn {
-            self.quiet_ns = (self.quiet_ns - self.quiet_ns / FOLLOWS + now / FOLLOWS).max(1);
+            self.baseline_ns =
+                (self.baseline_ns - self.baseline_ns / BASELINE_SMOOTHING + now / BASELINE_SMOOTHING).max(1);
         }
-        Some(now.saturating_mul(100) / self.quiet_ns)
+        Some(now.saturating_mul(100) / self.baseline_ns)
     }
 }
 
@@ -87,9 +88,9 @@ pub(crate) struct CopyThrottle {
     period: Time,
     /// The baseline probe, which measures latencies without copies: its remaining periods, the rate to
     /// restore afterwards, and when the last probe began.
-    look: u32,
-    resume: u64,
-    looked: Time,
+    probe_periods: u32,
+    saved_rate: u64,
+    probed_at: Time,
     gauges: [Gauge; 3],
     /// The highest growth of latencies, smoothed, in percent.
     growth: u64,
@@ -103,13 +104,13 @@ impl CopyThrottle {
             if gauge.samples.len() < SAMPLES_MAX {
                 gauge.samples.push(latency.0);
             }
-            self.judge(now);
+            self.end_period(now);
         }
     }
 
     /// Reserves time to copy this many bytes. Returns when the copy may start.
     pub fn reserve(&mut self, now: Time, bytes: u64) -> Time {
-        self.judge(now);
+        self.end_period(now);
         self.copied = true;
         let Some(rate) = self.rate else { return now };
         let at = self.next.max(now);
@@ -122,7 +123,7 @@ impl CopyThrottle {
         self.rate
     }
 
-    fn judge(&mut self, now: Time) {
+    fn end_period(&mut self, now: Time) {
         let elapsed = now.since(self.period);
         let measured = self.gauges.iter().any(|g| g.samples.len() >= SAMPLES_MIN);
         if elapsed < Span::from_ms(if measured { PERIOD_MS } else { IDLE_MS }) {
@@ -131,16 +132,16 @@ impl CopyThrottle {
         self.period = now;
         let copied = std::mem::take(&mut self.copied);
         // Skip the first period of a probe: earlier copies still affect its latencies.
-        let learn = !copied || (1..LOOK_PERIODS).contains(&self.look);
-        let worst = self.gauges.iter_mut().filter_map(|gauge| gauge.judge(learn)).max();
-        if let Some(growth) = worst.filter(|_| self.look == 0) {
+        let learn = !copied || (1..PROBE_PERIODS).contains(&self.probe_periods);
+        let worst = self.gauges.iter_mut().filter_map(|gauge| gauge.end_period(learn)).max();
+        if let Some(growth) = worst.filter(|_| self.probe_periods == 0) {
             let (before, now) = (self.growth, growth.min(GROWTH_MAX));
-            self.growth = before - before / GROWTH_FOLLOWS + now / GROWTH_FOLLOWS;
+            self.growth = before - before / GROWTH_SMOOTHING + now / GROWTH_SMOOTHING;
         }
-        if self.look > 0 {
-            self.look -= 1;
-            if self.look == 0 {
-                self.rate = Some(self.resume);
+        if self.probe_periods > 0 {
+            self.probe_periods -= 1;
+            if self.probe_periods == 0 {
+                self.rate = Some(self.saved_rate);
             }
             return;
         }
@@ -149,21 +150,22 @@ impl CopyThrottle {
             (None, rate) => rate.map(|r| r.saturating_mul(2)),
             (Some(_), None) if !copied => None,
             (Some(_), None) => {
-                self.begin_look(now, FIRST_RATE);
+                self.begin_probe(now, FIRST_RATE);
                 return;
             }
             (Some(_), Some(rate)) if self.growth > GROWTH_PERCENT => Some(rate / 10 * 8),
             (Some(_), Some(rate)) => Some(rate / 10 * 11),
         };
         self.rate = self.rate.map(|r| r.max(COPY_MIN_BYTES_PER_S)).filter(|r| *r < UNLIMITED_RATE);
-        let limited = self.rate.filter(|_| copied && now.since(self.looked) >= Span::from_ms(LOOK_EVERY_MS));
+        let limited =
+            self.rate.filter(|_| copied && now.since(self.probed_at) >= Span::from_ms(PROBE_INTERVAL_MS));
         if let Some(rate) = limited {
-            self.begin_look(now, rate);
+            self.begin_probe(now, rate);
         }
     }
 
-    fn begin_look(&mut self, now: Time, resume: u64) {
-        (self.look, self.resume, self.looked) = (LOOK_PERIODS, resume, now);
+    fn begin_probe(&mut self, now: Time, saved_rate: u64) {
+        (self.probe_periods, self.saved_rate, self.probed_at) = (PROBE_PERIODS, saved_rate, now);
         self.rate = Some(COPY_MIN_BYTES_PER_S);
     }
 }

@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// Clients whose last writes are less than this part (one twentieth) of `CHUNK_ANSWERS_MS` apart are
 /// forgotten together.
-const TOGETHER: u64 = 20;
+const EXPIRY_BUCKETS: u64 = 20;
 
 /// Clients of a chunk that can be forgotten together: those that have written nothing after the write `until`.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct ClientSet {
+pub(super) struct ExpiryBucket {
     until: Serial,
     /// When the first write of this set was seen to be committed.
     since: Time,
@@ -21,22 +21,22 @@ pub(super) struct ClientSet {
 }
 
 /// For each chunk with many clients in its reply cache, the groups that will expire, earliest first.
-pub(super) type IdleClients = BTreeMap<ChunkHandle, VecDeque<ClientSet>>;
+pub(super) type IdleClients = BTreeMap<ChunkHandle, VecDeque<ExpiryBucket>>;
 
 impl Context {
     /// Sets a timer to forget the clients of a chunk that write nothing after the committed write `until`.
-    pub fn watch_clients(&mut self, handle: ChunkHandle, until: Serial) {
+    pub fn schedule_client_expiry(&mut self, handle: ChunkHandle, until: Serial) {
         let (now, answers_ms) = (self.now, self.store.config().answers_ms);
         let due = now + Span::from_ms(answers_ms);
         let sets = self.idle_clients.entry(handle).or_default();
         match sets.back_mut() {
             Some(last) if last.until >= until => {}
-            Some(last) if now.since(last.since) < Span::from_ms(answers_ms / TOGETHER) => {
+            Some(last) if now.since(last.since) < Span::from_ms(answers_ms / EXPIRY_BUCKETS) => {
                 (last.until, last.due) = (until, due);
             }
             _ => {
-                sets.push_back(ClientSet { until, since: now, due });
-                self.timers.set(due, Timer::Forget(handle));
+                sets.push_back(ExpiryBucket { until, since: now, due });
+                self.timers.set(due, Timer::ExpireClients(handle));
             }
         }
     }
@@ -47,7 +47,7 @@ impl Context {
         let sets = self.idle_clients.get_mut(&handle)?;
         let last = std::iter::from_fn(|| sets.pop_front_if(|first| first.due <= self.now)).last();
         match sets.front() {
-            Some(first) => self.timers.set(first.due, Timer::Forget(handle)),
+            Some(first) => self.timers.set(first.due, Timer::ExpireClients(handle)),
             None => drop(self.idle_clients.remove(&handle)),
         }
         last.map(|set| set.until)

@@ -39,7 +39,7 @@ impl Writer {
 
 /// The answers to committed writes of a chunk that wait for the masters.
 #[derive(Clone, Debug, Default)]
-pub(super) struct HeldAnswers {
+pub(super) struct DeferredReplies {
     /// Replies that wait for the report in flight.
     reported: Vec<(ReplyTo, ClientChunkReply)>,
     /// Replies to writes that were committed after that report was sent. They need the next report.
@@ -47,7 +47,7 @@ pub(super) struct HeldAnswers {
 }
 
 /// The chunks with an overwrite report in flight.
-pub(super) type Overwrites = BTreeMap<ChunkHandle, HeldAnswers>;
+pub(super) type Overwrites = BTreeMap<ChunkHandle, DeferredReplies>;
 
 impl Context {
     /// Answers a committed write: at once, or after a report to the masters.
@@ -61,15 +61,15 @@ impl Context {
             Some(held) if held.postponed.len() < CHUNK_WAITING_MAX => {
                 held.postponed.push((reply_to, written))
             }
-            Some(_) => self.have_write_repeated(handle, reply_to),
+            Some(_) => self.make_client_retry(handle, reply_to),
         }
     }
 
     /// The masters have responded to a report, or have not done so in time.
     pub fn on_overwrites_reported(&mut self, handle: ChunkHandle, is_done: bool) {
-        let Some(HeldAnswers { reported, postponed }) = self.overwrites.remove(&handle) else { return };
+        let Some(DeferredReplies { reported, postponed }) = self.overwrites.remove(&handle) else { return };
         for (reply_to, written) in reported {
-            if is_done { self.reply(reply_to, written) } else { self.have_write_repeated(handle, reply_to) }
+            if is_done { self.reply(reply_to, written) } else { self.make_client_retry(handle, reply_to) }
         }
         if !postponed.is_empty() {
             self.report_overwrites(handle, postponed);
@@ -78,12 +78,12 @@ impl Context {
 
     fn report_overwrites(&mut self, handle: ChunkHandle, reported: Vec<(ReplyTo, ClientChunkReply)>) {
         self.send_query(handle, QueryKind::Overwritten);
-        self.overwrites.insert(handle, HeldAnswers { reported, postponed: vec![] });
+        self.overwrites.insert(handle, DeferredReplies { reported, postponed: vec![] });
     }
 
     /// Makes the client retry. After `Reconfiguring`, clients of all builds retry without assuming that the
     /// write had no effect. The cached reply then waits for a report again.
-    fn have_write_repeated(&mut self, handle: ChunkHandle, reply_to: ReplyTo) {
+    fn make_client_retry(&mut self, handle: ChunkHandle, reply_to: ReplyTo) {
         self.reply(reply_to, refused(Code::Reconfiguring, handle));
     }
 }

@@ -6,7 +6,7 @@ use std::num::NonZeroU32;
 pub(crate) struct QueryNumbers {
     /// New requests get a higher number than this. It grows with each lease, and when a chunk is removed before the
     /// masters have answered a request about it.
-    unanswered: u32,
+    last_retired: u32,
     /// Requests with numbers up to this one were made before the present lease.
     before_lease: u32,
 }
@@ -15,18 +15,18 @@ impl QueryNumbers {
     /// The number for a request about a chunk. If the chunk was removed and created again, it differs from that of any
     /// earlier request that is still unanswered.
     pub fn current(&self) -> NonZeroU32 {
-        NonZeroU32::MIN.saturating_add(self.unanswered)
+        NonZeroU32::MIN.saturating_add(self.last_retired)
     }
 
     /// A chunk is removed while a request about it is in progress.
     pub fn on_abandoned(&mut self) {
-        self.unanswered = self.unanswered.wrapping_add(1);
+        self.last_retired = self.last_retired.wrapping_add(1);
     }
 
     /// The store has a new lease. Further requests get other numbers than those in progress.
     pub fn on_new_lease(&mut self) {
         self.before_lease = self.current().get();
-        self.unanswered = self.before_lease;
+        self.last_retired = self.before_lease;
     }
 
     /// Whether the request with this number was made before the present lease.

@@ -5,7 +5,7 @@ use crate::context::copy_throttle::{LatencyKind, SMALL_READ_BYTES};
 use crate::context::{ClientRequest, Context, ReplyTo, Task};
 use crate::io::Output;
 use crate::store::crc::PageKey;
-use crate::store::read::{Part, ReadResult, one_piece};
+use crate::store::read::{Part, ReadResult, join_pieces};
 use common::wire::chunk_chunk::{CopyId, LogPoint, Peer, WriteOp};
 use common::wire::client_chunk::ClientChunkReply;
 use common::{ChunkHandle, Code, Epoch, Refusal, StoreId, Time};
@@ -80,7 +80,7 @@ impl Context {
                 self.out.push(Output::Reply { conn, request, msg, data });
             }
             ReadFor::Copy { request: CopyRequestId { peer: to, copy, nonce }, at, committed, length } => {
-                match result.map(one_piece) {
+                match result.map(join_pieces) {
                     Ok((piece, data)) => {
                         let msg = Peer::CopyData { copy, nonce, piece: Some((at, piece)), committed, length };
                         self.send_data(to, msg, vec![data]);
@@ -89,7 +89,7 @@ impl Context {
                 }
             }
             ReadFor::Fetch { to, epoch, op, index } => {
-                let (piece, data) = result.map(one_piece).ok().unzip();
+                let (piece, data) = result.map(join_pieces).ok().unzip();
                 self.send_data(to, Peer::Fetched { handle, epoch, op, index, piece }, Vec::from_iter(data));
             }
         }

@@ -37,7 +37,7 @@ pub struct StagedPiece {
     blocks: Blocks,
     written: bool,
     /// The next store in the chain, until it has the fragment, too.
-    pub awaits: Option<StoreId>,
+    pub awaited_store: Option<StoreId>,
     /// The sender, until it has been notified.
     pub upstream: Option<Upstream>,
 }
@@ -48,9 +48,9 @@ pub struct StagedWrite {
     total: u32,
     since: Time,
     /// Blocks for the whole write, if there were enough free ones in a row.
-    together: Option<Blocks>,
+    contiguous_blocks: Option<Blocks>,
     /// The chunk whose `Write` waits until the fragments are written.
-    wanted_by: Option<ChunkHandle>,
+    waiting_chunk: Option<ChunkHandle>,
     pieces: BTreeMap<u16, StagedPiece>,
 }
 
@@ -70,12 +70,12 @@ pub fn piece_len(total: u32, index: u16) -> Option<u32> {
 }
 
 impl StagedWrite {
-    fn pieces_here(&self) -> bool {
+    fn has_all_pieces(&self) -> bool {
         self.pieces.len() == self.total.div_ceil(PIECE_BYTES_MAX as u32) as usize
     }
 
     fn is_complete(&self) -> bool {
-        self.pieces_here() && self.pieces.values().all(|p| p.written)
+        self.has_all_pieces() && self.pieces.values().all(|p| p.written)
     }
 }
 
@@ -104,15 +104,18 @@ impl StagedPieces {
     ) -> Result<Blocks, Code> {
         let PushedFragment { request, index, total, .. } = *fragment;
         let piece = fragment.piece.clone();
-        let awaits = fragment.chain.first().copied();
+        let awaited_store = fragment.chain.first().copied();
         let known = self.writes.contains_key(&request);
         if !known {
-            let together = store.take_together(total);
+            let contiguous_blocks = store.allocate_contiguous(total);
             let pieces = BTreeMap::new();
-            self.writes.insert(request, StagedWrite { total, since: now, together, wanted_by: None, pieces });
+            self.writes.insert(
+                request,
+                StagedWrite { total, since: now, contiguous_blocks, waiting_chunk: None, pieces },
+            );
         }
         let write = self.writes.get_mut(&request).expect("just made");
-        let blocks = match write.together {
+        let blocks = match write.contiguous_blocks {
             Some(all) => {
                 let first = index as u32 * (PIECE_BYTES_MAX / common::limits::BLOCK_BYTES) as u32;
                 let count = piece.len.div_ceil(common::limits::BLOCK_BYTES as u32);
@@ -129,43 +132,44 @@ impl StagedPieces {
             },
         };
         self.bytes += piece.len as usize;
-        let held = StagedPiece { piece, blocks, written: false, awaits, upstream: Some(upstream) };
+        let held = StagedPiece { piece, blocks, written: false, awaited_store, upstream: Some(upstream) };
         write.pieces.insert(index, held);
         Ok(blocks)
     }
 
     /// Marks a fragment as written to disk.
-    pub fn written(&mut self, request: RequestId, index: u16) {
+    pub fn mark_written(&mut self, request: RequestId, index: u16) {
         if let Some(piece) = self.get_mut(request, index) {
             piece.written = true;
         }
     }
 
     /// Returns the sender of a fragment, once, if this store and all later ones in the chain have it.
-    pub fn ready(&mut self, request: RequestId, index: u16) -> Option<Upstream> {
+    pub fn take_sender_if_ready(&mut self, request: RequestId, index: u16) -> Option<Upstream> {
         let piece = self.get_mut(request, index)?;
-        if piece.written && piece.awaits.is_none() { piece.upstream.take() } else { None }
+        if piece.written && piece.awaited_store.is_none() { piece.upstream.take() } else { None }
     }
 
     /// The length of a write if all its fragments are written here.
-    pub fn complete(&self, request: RequestId) -> Option<u32> {
+    pub fn complete_len(&self, request: RequestId) -> Option<u32> {
         self.writes.get(&request).filter(|w| w.is_complete()).map(|w| w.total)
     }
 
     /// A `Write` of this length waits until its fragments are written. Returns false if some are not here.
     /// The client sends a `Write` only after the whole chain has confirmed the data, so missing fragments
     /// were never forwarded and will not arrive.
-    pub fn want(&mut self, request: RequestId, len: u32, handle: ChunkHandle) -> bool {
-        let Some(write) = self.writes.get_mut(&request).filter(|w| w.total == len && w.pieces_here()) else {
+    pub fn register_waiter(&mut self, request: RequestId, len: u32, handle: ChunkHandle) -> bool {
+        let Some(write) = self.writes.get_mut(&request).filter(|w| w.total == len && w.has_all_pieces())
+        else {
             return false;
         };
-        write.wanted_by = Some(handle);
+        write.waiting_chunk = Some(handle);
         true
     }
 
     /// The chunk whose `Write` waits for this data.
-    pub fn wanted_by(&self, request: RequestId) -> Option<ChunkHandle> {
-        self.writes.get(&request)?.wanted_by
+    pub fn waiting_chunk(&self, request: RequestId) -> Option<ChunkHandle> {
+        self.writes.get(&request)?.waiting_chunk
     }
 
     /// The write goes into the log. Returns where its data is, and removes it from the staged data. All
@@ -199,28 +203,28 @@ impl StagedPieces {
 
     /// Stops waiting for an unreachable store. Returns the senders that must be notified that the chain has
     /// failed.
-    pub fn chain_lost(&mut self, peer: StoreId) -> Vec<(RequestId, u16, Upstream)> {
-        let mut told = vec![];
+    pub fn abort_chains_through(&mut self, peer: StoreId) -> Vec<(RequestId, u16, Upstream)> {
+        let mut senders = vec![];
         for (request, write) in &mut self.writes {
             for (index, piece) in &mut write.pieces {
-                if piece.awaits == Some(peer) {
-                    piece.awaits = None;
-                    told.extend(piece.upstream.take().map(|up| (*request, *index, up)));
+                if piece.awaited_store == Some(peer) {
+                    piece.awaited_store = None;
+                    senders.extend(piece.upstream.take().map(|up| (*request, *index, up)));
                 }
             }
         }
-        told
+        senders
     }
 
     /// The store goes out of service. Returns the senders of fragments that are not written here yet.
-    pub fn turn_away(&mut self) -> Vec<(RequestId, u16, Upstream)> {
-        let mut told = vec![];
+    pub fn abort_unwritten(&mut self) -> Vec<(RequestId, u16, Upstream)> {
+        let mut senders = vec![];
         for (request, write) in &mut self.writes {
             for (index, piece) in write.pieces.iter_mut().filter(|(_, piece)| !piece.written) {
-                told.extend(piece.upstream.take().map(|up| (*request, *index, up)));
+                senders.extend(piece.upstream.take().map(|up| (*request, *index, up)));
             }
         }
-        told
+        senders
     }
 
     /// Removes writes whose `Write` has not arrived within `STAGED_MS`, and returns their blocks. Those with
@@ -232,7 +236,7 @@ impl StagedPieces {
         let mut blocks = vec![];
         for (_, write) in self.writes.extract_if(.., |_, write| old(write)) {
             self.bytes -= write.pieces.values().map(|p| p.piece.len as usize).sum::<usize>();
-            match write.together {
+            match write.contiguous_blocks {
                 Some(all) => blocks.push(all),
                 None => blocks.extend(write.pieces.into_values().map(|p| p.blocks)),
             }

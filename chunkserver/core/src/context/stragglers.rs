@@ -19,11 +19,11 @@ const MEAN_MS: u64 = 20;
 struct StragglerWaits {
     began: Time,
     /// End of the time counted so far, so that overlapping waits of several chunks count once.
-    upto: Time,
-    ns: u64,
-    times: u64,
+    counted_until: Time,
+    total_ns: u64,
+    count: u64,
     /// Whether the replica delayed writes in the last window.
-    held_up: bool,
+    was_lagging: bool,
     /// Whether the replica delayed writes in both of the last two windows.
     slow: bool,
 }
@@ -35,24 +35,24 @@ pub(crate) struct Stragglers(BTreeMap<StoreId, StragglerWaits>);
 impl Stragglers {
     /// Writes have waited for a replica alone, from `since` until now. Returns whether it is slow.
     pub fn record_wait(&mut self, member: StoreId, since: Time, now: Time) -> bool {
-        let first = StragglerWaits { began: since, upto: since, ..StragglerWaits::default() };
-        let held = self.0.entry(member).or_insert(first);
-        if now.since(held.upto) > Span::from_ms(WINDOW_MS) && since > held.upto {
+        let first = StragglerWaits { began: since, counted_until: since, ..StragglerWaits::default() };
+        let waits = self.0.entry(member).or_insert(first);
+        if now.since(waits.counted_until) > Span::from_ms(WINDOW_MS) && since > waits.counted_until {
             // No write has waited for this replica in the last window, so start over.
-            *held = StragglerWaits { began: since, ..StragglerWaits::default() };
+            *waits = StragglerWaits { began: since, ..StragglerWaits::default() };
         }
-        held.ns += now.since(since.max(held.upto)).0;
-        held.upto = held.upto.max(now);
-        held.times += 1;
-        let window = now.since(held.began);
+        waits.total_ns += now.since(since.max(waits.counted_until)).0;
+        waits.counted_until = waits.counted_until.max(now);
+        waits.count += 1;
+        let window = now.since(waits.began);
         if window >= Span::from_ms(WINDOW_MS) {
-            let share = held.ns * 100 / window.0;
-            let mean = held.ns / held.times;
+            let share = waits.total_ns * 100 / window.0;
+            let mean = waits.total_ns / waits.count;
             let holds_up = share >= SHARE_PERCENT && mean >= Span::from_ms(MEAN_MS).0;
-            held.slow = holds_up && held.held_up;
-            (held.held_up, held.began, held.ns, held.times) = (holds_up, now, 0, 0);
+            waits.slow = holds_up && waits.was_lagging;
+            (waits.was_lagging, waits.began, waits.total_ns, waits.count) = (holds_up, now, 0, 0);
         }
-        held.slow
+        waits.slow
     }
 }
 

@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Timer {
     /// The replicas should have acknowledged the primary's writes by now.
-    Answers(ChunkHandle),
+    AckTimeout(ChunkHandle),
     /// The primary sends its commit point to the secondaries, unless a write did so before.
     IdleCommit(ChunkHandle),
     /// The lease of a removed replica may have ended.
     FenceWait(ChunkHandle),
     /// A request to the masters must be repeated.
-    AskAgain(ChunkHandle),
+    RetryQuery(ChunkHandle),
     /// The primary has not answered a read's request for the commit point.
     Read(ChunkHandle),
     /// Other replicas have not reported their last record.
@@ -27,11 +27,11 @@ pub(crate) enum Timer {
     /// A fork takes its next step, or repeats the last one.
     Fork(ChunkHandle),
     /// Writes are sent again to the replicas that had no space for them.
-    SendAgain(ChunkHandle),
+    Retransmit(ChunkHandle),
     /// The masters should have removed a corrupt copy by now.
     Corrupt(ChunkHandle),
     /// Some clients have been idle for so long that their cached replies can be evicted.
-    Forget(ChunkHandle),
+    ExpireClients(ChunkHandle),
     /// The mover or the compaction may take its next step.
     Move,
     /// The masters have not answered the request to switch the chunk from replicas to strips.
@@ -45,18 +45,18 @@ pub(crate) enum Timer {
 impl Timer {
     /// Whether the timer is set again whenever it fires, as long as there is a reason. A chunk has only one
     /// timer of each such kind. If new ones were added to those already set, their number would grow.
-    fn goes_on(self) -> bool {
+    fn is_repeating(self) -> bool {
         use Timer::*;
         matches!(
             self,
-            Answers(_)
+            AckTimeout(_)
                 | IdleCommit(_)
-                | AskAgain(_)
+                | RetryQuery(_)
                 | Compare(_)
                 | FenceWait(_)
                 | Fork(_)
-                | SendAgain(_)
-                | Forget(_)
+                | Retransmit(_)
+                | ExpireClients(_)
                 | Move
                 | Switch(_)
                 | Job(_)
@@ -69,36 +69,36 @@ impl Timer {
 pub(crate) struct Timers {
     set: BTreeSet<(Time, Timer)>,
     /// When each repeating timer fires.
-    going_on: BTreeMap<Timer, Time>,
+    repeating: BTreeMap<Timer, Time>,
 }
 
 impl Timers {
     /// Sets a timer. If a repeating one is set already, the earlier time counts.
     pub fn set(&mut self, at: Time, timer: Timer) {
-        if timer.goes_on() {
-            let before = self.going_on.get(&timer).copied();
+        if timer.is_repeating() {
+            let before = self.repeating.get(&timer).copied();
             if before.is_some_and(|before| before <= at) {
                 return;
             }
             if let Some(before) = before {
                 self.set.remove(&(before, timer));
             }
-            self.going_on.insert(timer, at);
+            self.repeating.insert(timer, at);
         }
         self.set.insert((at, timer));
     }
 
     /// Removes a repeating timer.
     pub fn cancel(&mut self, timer: Timer) {
-        if let Some(at) = self.going_on.remove(&timer) {
+        if let Some(at) = self.repeating.remove(&timer) {
             self.set.remove(&(at, timer));
         }
     }
 
     /// Whether a repeating timer is set.
     pub fn is_set(&self, timer: Timer) -> bool {
-        assert!(timer.goes_on(), "{timer:?} can be set several times");
-        self.going_on.contains_key(&timer)
+        assert!(timer.is_repeating(), "{timer:?} can be set several times");
+        self.repeating.contains_key(&timer)
     }
 
     /// When the next timer fires.
@@ -110,7 +110,7 @@ impl Timers {
     pub fn due(&mut self, now: Time) -> Option<Timer> {
         let (at, timer) = self.set.first().copied().filter(|(at, _)| *at <= now)?;
         self.set.remove(&(at, timer));
-        self.going_on.remove(&timer);
+        self.repeating.remove(&timer);
         Some(timer)
     }
 }
@@ -122,7 +122,7 @@ mod tests {
     #[test]
     fn a_repeating_timer_is_set_once_at_the_earliest_time() {
         let mut timers = Timers::default();
-        let (again, read) = (Timer::AskAgain(ChunkHandle(1)), Timer::Read(ChunkHandle(1)));
+        let (again, read) = (Timer::RetryQuery(ChunkHandle(1)), Timer::Read(ChunkHandle(1)));
         for at in [5, 3, 4] {
             timers.set(Time(at), again);
             timers.set(Time(at), read);

@@ -9,55 +9,55 @@ use common::{ChunkHandle, Epoch, Span, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// With this many tombstones a checkpoint is due, since it can drop some.
-const TOMBSTONES_MANY: usize = 1 << 18;
+const PRUNE_THRESHOLD: usize = 1 << 18;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tombstones {
-    of: BTreeMap<ChunkHandle, Epoch>,
+    min_epochs: BTreeMap<ChunkHandle, Epoch>,
     /// Tombstones of absent chunks with lower handles may have been dropped.
     horizon: ChunkHandle,
     /// Chunks with lower handles are old enough for the next horizon.
-    old: ChunkHandle,
+    next_horizon: ChunkHandle,
     /// The next handle that the masters reported at some time, and when that was.
     reported: Option<(Time, ChunkHandle)>,
     /// Chunks whose tombstones have changed since the last `prune`. `since` is the number of records that had
     /// been queued for the log at that time.
-    fresh: BTreeSet<ChunkHandle>,
+    recently_raised: BTreeSet<ChunkHandle>,
     since: u64,
 }
 
 impl Tombstones {
     /// Restores the tombstones from the checkpoint and the log.
-    pub fn recovered(of: BTreeMap<ChunkHandle, Epoch>, horizon: ChunkHandle) -> Tombstones {
-        let fresh = of.keys().copied().collect();
-        Tombstones { of, horizon, old: horizon, fresh, ..Tombstones::default() }
+    pub fn recovered(min_epochs: BTreeMap<ChunkHandle, Epoch>, horizon: ChunkHandle) -> Tombstones {
+        let recently_raised = min_epochs.keys().copied().collect();
+        Tombstones { min_epochs, horizon, next_horizon: horizon, recently_raised, ..Tombstones::default() }
     }
 
     /// The lowest epoch in which the store accepts the chunk.
-    pub fn of(&self, handle: ChunkHandle) -> Epoch {
-        self.of.get(&handle).copied().unwrap_or_default()
+    pub fn min_epoch(&self, handle: ChunkHandle) -> Epoch {
+        self.min_epochs.get(&handle).copied().unwrap_or_default()
     }
 
     /// Whether the masters have told this store that the chunk is deleted, of which it had a replica or a strip.
     pub fn is_deleted(&self, handle: ChunkHandle) -> bool {
-        std::iter::once(handle).chain(handle.strips()).any(|copy| self.of(copy) == Epoch::DELETED)
+        std::iter::once(handle).chain(handle.strips()).any(|copy| self.min_epoch(copy) == Epoch::DELETED)
     }
 
     /// Whether the chunk has a tombstone: it was here, and must not be created again.
     pub fn contains(&self, handle: ChunkHandle) -> bool {
-        self.of.contains_key(&handle)
+        self.min_epochs.contains_key(&handle)
     }
 
     /// Whether the chunk may have had a tombstone that was dropped.
-    pub fn may_be_forgotten(&self, handle: ChunkHandle) -> bool {
+    pub fn is_below_horizon(&self, handle: ChunkHandle) -> bool {
         handle < self.horizon
     }
 
     /// Sets the tombstone of a chunk, or raises it.
     pub fn raise(&mut self, handle: ChunkHandle, epoch: Epoch) {
-        let tombstone = self.of.entry(handle).or_insert(epoch);
+        let tombstone = self.min_epochs.entry(handle).or_insert(epoch);
         *tombstone = epoch.max(*tombstone);
-        self.fresh.insert(handle);
+        self.recently_raised.insert(handle);
     }
 
     /// The masters report that the next chunk will have this handle or a higher one. Chunks below the handle
@@ -66,7 +66,7 @@ impl Tombstones {
         match self.reported {
             Some((then, _)) if now.since(then) < age => {}
             Some((_, next_then)) => {
-                self.old = self.old.max(next_then);
+                self.next_horizon = self.next_horizon.max(next_then);
                 self.reported = Some((now, next));
             }
             None => self.reported = Some((now, next)),
@@ -74,8 +74,8 @@ impl Tombstones {
     }
 
     /// Returns true if a checkpoint should start, because it would remove expired tombstones.
-    pub fn are_many(&self) -> bool {
-        self.of.len() >= TOMBSTONES_MANY && self.old > self.horizon
+    pub fn needs_pruning(&self) -> bool {
+        self.min_epochs.len() >= PRUNE_THRESHOLD && self.next_horizon > self.horizon
     }
 
     /// Drops the tombstones that a new checkpoint need not contain. So far `queued` records were queued for the log, and
@@ -85,11 +85,14 @@ impl Tombstones {
         if in_batches < self.since {
             return;
         }
-        let (old, fresh) = (self.old, std::mem::take(&mut self.fresh));
-        self.of.retain(|handle, _| {
-            handle.chunk() >= old || fresh.contains(handle) || is_here(*handle) || is_here(handle.chunk())
+        let (next_horizon, recently_raised) = (self.next_horizon, std::mem::take(&mut self.recently_raised));
+        self.min_epochs.retain(|handle, _| {
+            handle.chunk() >= next_horizon
+                || recently_raised.contains(handle)
+                || is_here(*handle)
+                || is_here(handle.chunk())
         });
-        self.horizon = old;
+        self.horizon = next_horizon;
         self.since = queued;
     }
 
@@ -99,7 +102,7 @@ impl Tombstones {
     }
 
     pub fn all(&self) -> impl ExactSizeIterator<Item = (ChunkHandle, Epoch)> {
-        self.of.iter().map(|(handle, epoch)| (*handle, *epoch))
+        self.min_epochs.iter().map(|(handle, epoch)| (*handle, *epoch))
     }
 }
 
@@ -109,40 +112,40 @@ mod tests {
 
     const AGE: Span = Span(1000);
 
-    fn floors(handles: &[u64]) -> Tombstones {
-        let mut floors = Tombstones::default();
-        handles.iter().for_each(|h| floors.raise(ChunkHandle(*h), Epoch::DELETED));
-        floors
+    fn tombstones(handles: &[u64]) -> Tombstones {
+        let mut tombstones = Tombstones::default();
+        handles.iter().for_each(|h| tombstones.raise(ChunkHandle(*h), Epoch::DELETED));
+        tombstones
     }
 
-    fn left(floors: &Tombstones) -> Vec<u64> {
-        floors.all().map(|(handle, _)| handle.0).collect()
+    fn left(tombstones: &Tombstones) -> Vec<u64> {
+        tombstones.all().map(|(handle, _)| handle.0).collect()
     }
 
     #[test]
     fn old_tombstones_are_dropped_at_the_second_checkpoint() {
-        let mut floors = floors(&[1, 2, 5, 9]);
-        floors.next_chunk(Time(0), ChunkHandle(6), AGE);
-        floors.prune(10, 10, |_| false);
-        assert_eq!((left(&floors), floors.horizon()), (vec![1, 2, 5, 9], ChunkHandle(0)), "too new");
-        floors.next_chunk(Time(0) + AGE, ChunkHandle(20), AGE);
-        floors.prune(20, 20, |handle| handle.0 == 2);
-        assert_eq!((left(&floors), floors.horizon()), (vec![2, 9], ChunkHandle(6)), "2 is here");
-        assert!(floors.may_be_forgotten(ChunkHandle(5)) && !floors.may_be_forgotten(ChunkHandle(6)));
+        let mut tombstones = tombstones(&[1, 2, 5, 9]);
+        tombstones.next_chunk(Time(0), ChunkHandle(6), AGE);
+        tombstones.prune(10, 10, |_| false);
+        assert_eq!((left(&tombstones), tombstones.horizon()), (vec![1, 2, 5, 9], ChunkHandle(0)), "too new");
+        tombstones.next_chunk(Time(0) + AGE, ChunkHandle(20), AGE);
+        tombstones.prune(20, 20, |handle| handle.0 == 2);
+        assert_eq!((left(&tombstones), tombstones.horizon()), (vec![2, 9], ChunkHandle(6)), "2 is here");
+        assert!(tombstones.is_below_horizon(ChunkHandle(5)) && !tombstones.is_below_horizon(ChunkHandle(6)));
     }
 
     #[test]
     fn a_tombstone_stays_while_an_older_record_could_be_replayed() {
-        let mut floors = floors(&[1]);
-        floors.next_chunk(Time(0), ChunkHandle(6), AGE);
-        floors.next_chunk(Time(0) + AGE, ChunkHandle(6), AGE);
-        floors.prune(10, 3, |_| false);
-        floors.prune(12, 9, |_| false);
-        assert_eq!(left(&floors), [1], "one of the records before it is still queued");
-        floors.raise(ChunkHandle(2), Epoch::DELETED);
-        floors.prune(15, 12, |_| false);
-        assert_eq!(left(&floors), [2]);
-        floors.prune(16, 16, |_| false);
-        assert!(left(&floors).is_empty());
+        let mut tombstones = tombstones(&[1]);
+        tombstones.next_chunk(Time(0), ChunkHandle(6), AGE);
+        tombstones.next_chunk(Time(0) + AGE, ChunkHandle(6), AGE);
+        tombstones.prune(10, 3, |_| false);
+        tombstones.prune(12, 9, |_| false);
+        assert_eq!(left(&tombstones), [1], "one of the records before it is still queued");
+        tombstones.raise(ChunkHandle(2), Epoch::DELETED);
+        tombstones.prune(15, 12, |_| false);
+        assert_eq!(left(&tombstones), [2]);
+        tombstones.prune(16, 16, |_| false);
+        assert!(left(&tombstones).is_empty());
     }
 }

@@ -19,7 +19,7 @@ impl YoungChunks {
     }
 
     /// Disables the shortcut: from now on, young chunks need the masters' confirmation, too.
-    pub fn confirm_all(&mut self) {
+    pub fn require_confirmation(&mut self) {
         self.need_confirmation = true;
     }
 

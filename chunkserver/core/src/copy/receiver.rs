@@ -25,9 +25,9 @@ use std::collections::BTreeMap;
 /// A request without an answer is repeated after this time, in milliseconds, since the primary may not have
 /// been able to answer it. It keeps its number. So a late answer still counts, and the primary does not send
 /// the data twice.
-const ASK_AGAIN_MS: u64 = 100;
+const RETRY_MS: u64 = 100;
 /// The retry interval in the last round, in milliseconds. It is shorter because writes wait.
-const ASK_AGAIN_PAUSED_MS: u64 = 10;
+const RETRY_LAST_ROUND_MS: u64 = 10;
 /// After a round that copied at most this many bytes, the last one begins.
 const LAST_ROUND_BYTES: u64 = 512 * 1024;
 /// After this many rounds the last one begins anyway, since clients write faster than the chunk is copied.
@@ -59,7 +59,7 @@ struct IncomingCopy {
     /// The copy so far. It starts with the extents of the old copy, if there is one.
     state: ChunkState,
     /// The blocks that were allocated for the copy, and the data that was written to them.
-    taken: Vec<Blocks>,
+    allocated: Vec<Blocks>,
     runs: Vec<Run>,
     writing: Option<PendingWrite>,
     /// This round copies what was written after this record.
@@ -70,11 +70,11 @@ struct IncomingCopy {
     round_bytes: u64,
     /// When the copy rate allows the next request, and how many bytes the last one transferred. That number,
     /// and not the maximum, is charged for the next request, because most chunks are small.
-    turn: Option<Time>,
-    took: u64,
+    allowed_at: Option<Time>,
+    last_bytes: u64,
     /// The number of the open request, or 0 if there is none, and when it is repeated.
     nonce: u64,
-    again_at: Time,
+    retry_at: Time,
     /// The offset in the chunk at which the next request of the round starts.
     from: u32,
     /// This is the last round: the primary accepts no writes.
@@ -93,10 +93,11 @@ impl IncomingCopy {
             return;
         }
         if self.answers.is_none() && !self.is_last_round {
-            let turn = *self.turn.get_or_insert_with(|| cx.copy_throttle.reserve(cx.now, self.took));
-            if turn > cx.now {
-                self.again_at = turn;
-                return cx.timers.set(turn, Timer::Copy(handle));
+            let allowed_at =
+                *self.allowed_at.get_or_insert_with(|| cx.copy_throttle.reserve(cx.now, self.last_bytes));
+            if allowed_at > cx.now {
+                self.retry_at = allowed_at;
+                return cx.timers.set(allowed_at, Timer::Copy(handle));
             }
         }
         if self.nonce == 0 {
@@ -117,9 +118,8 @@ impl IncomingCopy {
             },
             None => Peer::Copy { copy, nonce, since, from, is_last_round },
         };
-        self.again_at =
-            cx.now + Span::from_ms(if is_last_round { ASK_AGAIN_PAUSED_MS } else { ASK_AGAIN_MS });
-        cx.timers.set(self.again_at, Timer::Copy(handle));
+        self.retry_at = cx.now + Span::from_ms(if is_last_round { RETRY_LAST_ROUND_MS } else { RETRY_MS });
+        cx.timers.set(self.retry_at, Timer::Copy(handle));
         cx.send(self.state.config.primary, msg);
     }
 
@@ -143,7 +143,7 @@ impl IncomingCopy {
     /// for one record.
     fn install(&mut self, answers: Vec<Answers>, chunks: &mut Chunks, cx: &mut Context) -> bool {
         let handle = self.id.handle;
-        forget_applies(handle, chunks, cx);
+        discard_queued_applies(handle, chunks, cx);
         if !Mutant::NoAnswersCopied.on() {
             self.state.set_answers(answers);
         }
@@ -160,11 +160,11 @@ impl IncomingCopy {
         }
         self.installed = true;
         cx.lists.corrupt.remove(&handle);
-        let mut held = std::mem::take(&mut self.taken);
+        let mut held = std::mem::take(&mut self.allocated);
         held.extend(chunks.get(handle).iter().flat_map(|old| old.state.blocks()));
         let free = cx.store.exchange(held, self.state.blocks());
         cx.store.record(&record, OnDurable::Installed(self.id, free));
-        chunks.replace(Chunk::new(self.state.clone()), cx).chunk.watch_many_clients(cx);
+        chunks.replace(Chunk::new(self.state.clone()), cx).chunk.expire_clients_if_many(cx);
         true
     }
 }
@@ -209,7 +209,7 @@ impl IncomingCopies {
         let (handle, epoch) = (config.handle, config.epoch);
         let id = CopyId { handle, epoch, attempt };
         let is_sound = config.invalid().is_none() && !config.members.contains(&cx.id);
-        if !is_sound || cx.tombstones.of(handle) > epoch {
+        if !is_sound || cx.tombstones.min_epoch(handle) > epoch {
             return;
         }
         if let Some(incoming) = self.get_mut(id) {
@@ -253,17 +253,17 @@ impl IncomingCopies {
         let incoming = IncomingCopy {
             id,
             state,
-            taken: vec![],
+            allocated: vec![],
             runs: vec![],
             writing: None,
             since,
             round: None,
             rounds: 0,
             round_bytes: 0,
-            turn: None,
-            took: BLOCK_BYTES as u64,
+            allowed_at: None,
+            last_bytes: BLOCK_BYTES as u64,
             nonce: 0,
-            again_at: cx.now,
+            retry_at: cx.now,
             from: 0,
             is_last_round: false,
             answers: None,
@@ -278,11 +278,11 @@ impl IncomingCopies {
         let Some(incoming) = self.0.remove(&handle) else { return };
         cx.lists.copy_bases.remove(&handle);
         if incoming.installed {
-            return forget_applies(handle, chunks, cx);
+            return discard_queued_applies(handle, chunks, cx);
         }
         // Blocks that are being written to are freed when the write has ended (`on_written`).
         let landing = incoming.writing.map(|write| write.run.to_blocks());
-        cx.store.free(incoming.taken.into_iter().filter(|b| Some(*b) != landing).collect());
+        cx.store.free(incoming.allocated.into_iter().filter(|b| Some(*b) != landing).collect());
     }
 
     /// Ends a copy for an older epoch. Either this store is a replica now, or that attempt can no longer
@@ -310,7 +310,7 @@ impl IncomingCopies {
 
     /// Repeats a request that has had no answer for too long.
     pub fn on_timer(&mut self, handle: ChunkHandle, chunks: &Chunks, cx: &mut Context) {
-        if let Some(incoming) = self.0.get_mut(&handle).filter(|incoming| incoming.again_at <= cx.now) {
+        if let Some(incoming) = self.0.get_mut(&handle).filter(|incoming| incoming.retry_at <= cx.now) {
             incoming.request(chunks, cx);
         }
     }
@@ -333,8 +333,8 @@ impl IncomingCopies {
         let Some(incoming) = self.awaiting(request).filter(wants_data) else { return };
         // The request is answered. A second answer to it is ignored.
         incoming.nonce = 0;
-        incoming.turn = None;
-        incoming.took = piece.as_ref().map_or(0, |(_, piece)| piece.len as u64).max(BLOCK_BYTES as u64);
+        incoming.allowed_at = None;
+        incoming.last_bytes = piece.as_ref().map_or(0, |(_, piece)| piece.len as u64).max(BLOCK_BYTES as u64);
         if incoming.is_last_round && incoming.round.is_some_and(|point| point != committed) {
             // The primary's pause ended, and it accepted writes. Start the last round again.
             (incoming.round, incoming.from) = (None, 0);
@@ -352,7 +352,7 @@ impl IncomingCopies {
             return;
         };
         let run = Run { segment: blocks.segment, block: blocks.block, len: piece.len, crcs: piece.crcs };
-        incoming.taken.push(blocks);
+        incoming.allocated.push(blocks);
         incoming.writing = Some(PendingWrite { offset: at, run, committed });
         incoming.round_bytes += piece.len as u64;
         cx.counters.copied_bytes += piece.len as u64;
@@ -408,8 +408,8 @@ impl IncomingCopies {
     }
 }
 
-fn forget_applies(handle: ChunkHandle, chunks: &mut Chunks, cx: &mut Context) {
+fn discard_queued_applies(handle: ChunkHandle, chunks: &mut Chunks, cx: &mut Context) {
     if let Some(mut replica) = chunks.open(handle) {
-        replica.chunk.forget_applies(cx);
+        replica.chunk.discard_queued_applies(cx);
     }
 }

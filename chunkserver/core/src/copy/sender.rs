@@ -21,7 +21,7 @@ pub(crate) fn open_source<'a>(
     copy: CopyId,
     cx: &mut Context,
 ) -> Option<(&'a mut Primary, ChunkMut<'a>)> {
-    if cx.tombstones.of(copy.handle) > copy.epoch {
+    if cx.tombstones.min_epoch(copy.handle) > copy.epoch {
         cx.send(to, Peer::CopyRefused { copy, code: Code::StaleEpoch });
         return None;
     }
@@ -40,13 +40,13 @@ impl OutgoingCopies {
         cx: &mut Context,
     ) {
         let CopyRequestId { peer: to, copy, .. } = request.id;
-        let source = cx.in_session().and_then(|_| open_source(chunks, to, copy, cx));
+        let source = cx.current_lease().and_then(|_| open_source(chunks, to, copy, cx));
         let Some((primary, chunk)) = source else { return };
         if is_last_round && !primary.pause_writes_for(&chunk, to, copy, cx) {
             // Some writes are not committed yet. The joining replica repeats its request.
             return;
         }
-        if primary.is_on_its_way(request.id, cx.now) {
+        if primary.was_sent_recently(request.id, cx.now) {
             return;
         }
         let at = match self.0.remove(&copy.handle) {
@@ -70,7 +70,7 @@ impl OutgoingCopies {
         };
         self.0.remove(&handle);
         let CopyRequestId { peer: to, copy, .. } = request.id;
-        if let Some((primary, chunk)) = cx.in_session().and_then(|_| open_source(chunks, to, copy, cx)) {
+        if let Some((primary, chunk)) = cx.current_lease().and_then(|_| open_source(chunks, to, copy, cx)) {
             primary.send_copy_data(&chunk, request, cx);
         }
     }

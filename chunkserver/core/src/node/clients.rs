@@ -9,11 +9,11 @@ use common::{ChunkHandle, Code};
 
 impl Node {
     /// Handles a request that has just arrived, or that has waited.
-    pub(super) fn client(&mut self, request: ClientRequest) {
+    pub(super) fn on_client_request(&mut self, request: ClientRequest) {
         let cx = &mut self.cx;
         let target = match request.msg {
             _ if cx.store.failed().is_some() => return cx.refuse(&request, Code::DiskFailed),
-            _ if cx.in_session().is_none() => return cx.refuse(&request, Code::NotInSession),
+            _ if cx.current_lease().is_none() => return cx.refuse(&request, Code::NotInSession),
             _ if !request.has_valid_range() || request.handle().is_strip() => {
                 return cx.refuse(&request, Code::BadArgument);
             }
@@ -24,7 +24,7 @@ impl Node {
             ClientChunk::Fork { ref to, .. } => self.chunks.fork_target(to.handle, cx),
             _ => ForkTarget::default(),
         };
-        let Some(request) = self.strips.client(request, &self.chunks, cx) else { return };
+        let Some(request) = self.strips.on_client_request(request, &self.chunks, cx) else { return };
         let Some(mut replica) = self.chunks.open(request.handle()) else {
             return self.on_unknown_chunk(request);
         };

@@ -15,7 +15,7 @@ impl Node {
     /// Requires the masters' confirmation even for chunks created during the current lease, as stores of
     /// earlier releases do.
     pub fn confirm_young_chunks(&mut self) {
-        self.cx.young_chunks.confirm_all();
+        self.cx.young_chunks.require_confirmation();
     }
 
     /// The fenced ids whose writes this store has admitted as the primary, and has not committed yet, each with the chunk.
@@ -53,7 +53,7 @@ impl Node {
     fn renew(&mut self, steps: Vec<RenewalStep>) {
         for step in steps {
             match step {
-                RenewalStep::Snapshot(number) => self.cx.snapshot_taken(number),
+                RenewalStep::Snapshot(number) => self.cx.observe_snapshot(number),
                 RenewalStep::Truncate(chunks) => self.on_truncated(chunks),
                 RenewalStep::Remove(removals) => {
                     removals.into_iter().for_each(|order| self.remove(order, OnDurable::Removal(order)))

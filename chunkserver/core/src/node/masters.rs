@@ -28,7 +28,7 @@ impl Node {
                 Err(Refusal::new(Code::Unavailable, handle))
             }
             // The response is older than the removal or deletion that set the tombstone.
-            Ok(config) if config.epoch < cx.tombstones.of(handle) && !Mutant::LateAnswer.on() => {
+            Ok(config) if config.epoch < cx.tombstones.min_epoch(handle) && !Mutant::LateAnswer.on() => {
                 Err(Refusal::new(Code::StaleEpoch, handle))
             }
             answer => answer,
@@ -41,7 +41,7 @@ impl Node {
                     config.primary == cx.id && config.epoch.number() == 1 && cx.is_new(handle);
                 let ticket = OnDurable::Config(handle, config.epoch);
                 let mut replica = self.chunks.create(config, ticket, cx);
-                replica.chunk.set_confirmed(cx.in_session());
+                replica.chunk.set_confirmed(cx.current_lease());
                 if is_first_primary {
                     replica.lead_new_chunk(cx.now);
                 }
@@ -76,7 +76,11 @@ impl Node {
             self.remove(ReplicaRemoval { handle, epoch, discard: false }, OnDurable::None);
         }
         for request in waiting {
-            if is_member { self.client(request) } else { self.cx.refuse(&request, Code::StaleEpoch) }
+            if is_member {
+                self.on_client_request(request)
+            } else {
+                self.cx.refuse(&request, Code::StaleEpoch)
+            }
         }
     }
 
@@ -86,7 +90,7 @@ impl Node {
         let Some(mut replica) = self.chunks.open(handle) else { return };
         let reads = replica.chunk.take_waiting_reads();
         self.on_master_answer(handle, number, Err(Refusal::new(Code::NoSuchChunk, handle)));
-        reads.into_iter().for_each(|request| self.client(request));
+        reads.into_iter().for_each(|request| self.on_client_request(request));
     }
 
     pub(super) fn on_fork_answer(
@@ -103,7 +107,7 @@ impl Node {
         if !replica.chunk.close_query(number) {
             return;
         }
-        cx.snapshot_taken(snapshot);
+        cx.observe_snapshot(snapshot);
         if let Some((primary, mut chunk)) = replica.into_primary() {
             primary.on_fork_reply(&mut chunk, epoch, snapshot, to, target.unwrap_or_default(), cx);
             primary.continue_seal(&mut chunk, cx);
@@ -131,7 +135,7 @@ impl Node {
     /// The data of a chunk does not match its checksums, so the masters must replace it.
     pub(super) fn on_corrupt(&mut self, handle: ChunkHandle) {
         let Some(chunk) = self.chunks.get(handle).filter(|chunk| !chunk.is_placeholder()) else { return };
-        let tombstone = self.cx.tombstones.of(handle);
+        let tombstone = self.cx.tombstones.min_epoch(handle);
         if chunk.state.removed && chunk.epoch() < tombstone && !handle.is_strip() && !Mutant::CorruptBase.on()
         {
             // An outdated replica is only useful as the base of an incremental copy, so discard a corrupt

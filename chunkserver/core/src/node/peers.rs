@@ -10,7 +10,7 @@ use crate::replica::primary::takeover::TailReport;
 use crate::replica::secondary::{Apply, QueuedApply};
 use crate::replica::{FetchedFragment, Replica};
 use crate::store::OnDurable;
-use crate::upkeep::Answer;
+use crate::upkeep::ReplyId;
 use bytes::Bytes;
 use common::wire::ChunkConfig;
 use common::wire::chunk_chunk::{ASK_LAST_RECORD, Peer};
@@ -18,7 +18,7 @@ use common::{ChunkHandle, Code, Epoch, Serial, StoreId};
 
 impl Node {
     /// Handles a message of another store.
-    pub(super) fn peer(&mut self, from: StoreId, msg: Peer, data: Bytes) {
+    pub(super) fn on_peer_message(&mut self, from: StoreId, msg: Peer, data: Bytes) {
         let has_failed = self.has_failed();
         let is_refused = (has_failed || self.is_self_fenced) && self.refuse_while_self_fenced(from, &msg);
         if is_refused || has_failed {
@@ -44,7 +44,7 @@ impl Node {
                 self.with_replica(handle, |r, cx| r.on_apply_refused(from, epoch, applied, code, cx))
             }
             Peer::Commit { handle, epoch, committed, nonce } => {
-                upkeep.inventory.on_commit(Answer { from, handle, nonce }, committed, chunks, cx);
+                upkeep.inventory.on_commit(ReplyId { from, handle, nonce }, committed, chunks, cx);
                 self.with_replica(handle, |r, cx| r.chunk.on_commit(from, epoch, committed, nonce, cx))
             }
             Peer::AskCommit { handle, epoch: ASK_LAST_RECORD, nonce } => {
@@ -52,7 +52,7 @@ impl Node {
                 cx.send(from, Peer::LastRecord { handle, nonce, last });
             }
             Peer::LastRecord { handle, nonce, last } => {
-                upkeep.inventory.on_last_record(Answer { from, handle, nonce }, last, chunks, cx);
+                upkeep.inventory.on_last_record(ReplyId { from, handle, nonce }, last, chunks, cx);
                 let is_ahead = last > chunks.get(handle).map(|chunk| chunk.state.last_point());
                 if let Some(result) = cx.on_last_record(from, handle, nonce, is_ahead) {
                     self.with_replica(handle, |r, cx| r.chunk.on_compared(result, cx));
@@ -130,7 +130,7 @@ impl Node {
     /// A primary sends a write. In the first epoch it may create the chunk, with the configuration `create`.
     fn on_apply(&mut self, handle: ChunkHandle, apply: Apply, create: Option<ChunkConfig>) {
         let (from, cx) = (apply.write.from, &mut self.cx);
-        if apply.epoch < cx.tombstones.of(handle) {
+        if apply.epoch < cx.tombstones.min_epoch(handle) {
             return self.refuse_apply(from, handle, Code::StaleEpoch);
         }
         if let Some(mut replica) = self.chunks.open(handle).filter(|replica| !replica.chunk.is_placeholder())
@@ -144,11 +144,11 @@ impl Node {
                 && c.members.contains(&cx.id)
         };
         match create.filter(is_first) {
-            Some(_) if cx.tombstones.may_be_forgotten(handle) => {
+            Some(_) if cx.tombstones.is_below_horizon(handle) => {
                 self.chunks.open_or_placeholder(handle).chunk.query_masters(QueryKind::Confirm, cx);
                 // `Busy` makes the primary wait. Without a lease this store gets no answer from the
                 // masters, so the primary must not wait for it.
-                let code = if cx.in_session().is_some() { Code::Busy } else { Code::NoSuchChunk };
+                let code = if cx.current_lease().is_some() { Code::Busy } else { Code::NoSuchChunk };
                 self.refuse_apply(from, handle, code);
             }
             Some(config) => self.chunks.create_for_write(config, cx).chunk.on_apply(apply, cx),
@@ -164,13 +164,14 @@ impl Node {
             return cx.send(from, refusal(Code::BadArgument, Epoch(0)));
         }
         let replica = self.chunks.open(handle).filter(|replica| !replica.chunk.is_placeholder());
-        let lowest = cx.tombstones.of(handle).max(replica.as_ref().map_or(Epoch(0), |r| r.chunk.epoch()));
+        let lowest =
+            cx.tombstones.min_epoch(handle).max(replica.as_ref().map_or(Epoch(0), |r| r.chunk.epoch()));
         let config = ChunkConfig { wait_ms: 0, ..config };
         match replica {
             _ if epoch < lowest => cx.send(from, refusal(Code::StaleEpoch, lowest)),
             Some(mut replica) => replica.on_new_epoch(config, cx),
             // The chunk may have been here and be deleted. The primary repeats its message until it gets an answer.
-            None if cx.tombstones.may_be_forgotten(handle) => {
+            None if cx.tombstones.is_below_horizon(handle) => {
                 self.chunks.open_or_placeholder(handle).chunk.query_masters(QueryKind::Confirm, cx)
             }
             None => _ = self.chunks.create(config, OnDurable::Config(handle, epoch), cx),
@@ -183,7 +184,7 @@ impl Node {
     pub(super) fn on_peer_unreachable(&mut self, peer: StoreId) {
         self.cx.peers.unreachable.insert(peer);
         self.strips.on_connection_lost(peer, &self.chunks, &mut self.cx);
-        let lost = self.cx.staged.chain_lost(peer);
+        let lost = self.cx.staged.abort_chains_through(peer);
         self.cx.break_chains(lost);
         for handle in self.cx.lists.busy.clone() {
             self.with_primary(handle, |primary, chunk, cx| primary.on_unreachable(chunk, peer, cx));
@@ -195,16 +196,16 @@ impl Node {
     pub(super) fn on_peer_reset(&mut self, peer: StoreId) {
         self.cx.peers.unreachable.remove(&peer);
         self.strips.on_connection_lost(peer, &self.chunks, &mut self.cx);
-        let lost = self.cx.staged.chain_lost(peer);
+        let lost = self.cx.staged.abort_chains_through(peer);
         self.cx.break_chains(lost);
         for handle in self.cx.lists.busy.clone() {
-            self.with_primary(handle, |primary, chunk, cx| primary.send_again(chunk, peer, cx));
+            self.with_primary(handle, |primary, chunk, cx| primary.retransmit(chunk, peer, cx));
         }
         for handle in self.cx.lists.fetching.clone() {
-            self.with_replica(handle, |replica, cx| replica.chunk.fetch_anew(peer, cx));
+            self.with_replica(handle, |replica, cx| replica.chunk.retry_fetch_from(peer, cx));
         }
         // Acknowledgements to a primary on that store may be lost, too.
         let follows = |chunk: &&Replica| chunk.config().primary == peer && !chunk.state.tail.is_empty();
-        self.cx.lists.acks.extend(self.chunks.unwritten().filter(follows).map(|chunk| chunk.handle()));
+        self.cx.lists.acks.extend(self.chunks.dirty().filter(follows).map(|chunk| chunk.handle()));
     }
 }

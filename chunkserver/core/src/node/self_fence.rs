@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 impl Node {
     pub(super) fn self_fence(&mut self) {
         self.is_self_fenced = true;
-        let unwritten = self.cx.staged.turn_away();
+        let unwritten = self.cx.staged.abort_unwritten();
         self.cx.break_chains(unwritten);
         let awaited = self.chunks.iter().filter(|chunk| chunk.is_awaited()).map(|chunk| chunk.handle());
         for handle in awaited.chain(self.cx.lists.busy.iter().copied()).collect::<BTreeSet<_>>() {

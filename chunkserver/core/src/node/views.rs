@@ -32,7 +32,7 @@ pub struct Stats {
     /// Bytes used by data in extents.
     pub used_bytes: u64,
     /// Free bytes in the existing segments for new writes of any length, including those that compaction is about to free.
-    pub room_bytes: u64,
+    pub usable_bytes: u64,
     /// Free bytes in runs that are too short for large writes until compaction has merged them.
     pub stranded_bytes: u64,
     /// Number of segments that can still be allocated, if the disk has space for them.
@@ -76,12 +76,12 @@ pub struct Stats {
 impl Stats {
     /// The statistics that are known before the store has registered.
     pub fn of(store: &Store) -> Stats {
-        let (room_bytes, segments_left) = store.room();
+        let (usable_bytes, segments_left) = store.remaining_space();
         let (used_bytes, log_bytes, batches) = (store.used_bytes(), store.log.used(), store.log.batches);
         let (log_position, stranded_bytes) = (store.log.acknowledged(), store.stranded_bytes());
         Stats {
             used_bytes,
-            room_bytes,
+            usable_bytes,
             stranded_bytes,
             segments_left,
             log_bytes,
@@ -127,7 +127,7 @@ impl Node {
 
     /// The lowest epoch in which the store accepts this replica or strip. Its removal raises that.
     pub fn tombstone(&self, copy: ChunkHandle) -> Epoch {
-        self.cx.tombstones.of(copy)
+        self.cx.tombstones.min_epoch(copy)
     }
 
     /// Number of the latest snapshot that the store knows of. Each message to another store carries it.
@@ -148,7 +148,7 @@ impl Node {
         let (store, freeing) = (Stats::of(&cx.store), self.upkeep.mover.compaction.freeing_bytes());
         Stats {
             used_bytes: store.used_bytes.saturating_sub(freeing),
-            room_bytes: store.room_bytes + freeing,
+            usable_bytes: store.usable_bytes + freeing,
             chunks: self.chunks.len() as u64,
             staged_bytes: cx.staged.bytes() as u64,
             snapshot: cx.snapshot,
@@ -180,7 +180,7 @@ impl Node {
 
     /// Whether a round of compaction is in progress.
     pub fn is_compacting(&self) -> bool {
-        self.upkeep.mover.compaction.is_at_work()
+        self.upkeep.mover.compaction.is_running()
     }
 
     /// Panics if an invariant does not hold.

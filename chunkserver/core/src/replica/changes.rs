@@ -32,25 +32,25 @@ pub(crate) type Replicas = BTreeMap<ChunkHandle, Box<Replica>>;
 /// The chunks that the current checkpoint has still to write, as of its position in the log.
 #[derive(Clone, Debug)]
 struct FrozenChunks {
-    left: Left,
+    left: Remaining,
     /// For chunks that have changed since the checkpoint's log position, their state at that position. `None`
     /// if a chunk did not exist then.
     before: BTreeMap<ChunkHandle, Option<Arc<ChunkState>>>,
 }
 
 #[derive(Clone, Debug)]
-enum Left {
+enum Remaining {
     /// All chunks from this one on. There may be millions, too many to list in one step.
     From(ChunkHandle),
-    These(BTreeSet<ChunkHandle>),
+    Listed(BTreeSet<ChunkHandle>),
 }
 
 impl FrozenChunks {
     /// A chunk changes, is created or is removed. Keeps its previous state if the checkpoint still needs it.
-    fn keep(&mut self, handle: ChunkHandle, before: Option<&Arc<ChunkState>>) {
+    fn preserve(&mut self, handle: ChunkHandle, before: Option<&Arc<ChunkState>>) {
         let is_left = match &self.left {
-            Left::From(from) => handle >= *from,
-            Left::These(handles) => handles.contains(&handle),
+            Remaining::From(from) => handle >= *from,
+            Remaining::Listed(handles) => handles.contains(&handle),
         };
         if is_left && !Mutant::CutMoves.on() {
             self.before.entry(handle).or_insert_with(|| before.cloned());
@@ -60,7 +60,7 @@ impl FrozenChunks {
 
 /// Whether the next checkpoint must look at the chunk even if it does not change: some of its data found no
 /// space in extents, or some of its writes are not known to be committed.
-fn is_in_motion(state: &ChunkState) -> bool {
+fn stays_dirty(state: &ChunkState) -> bool {
     state.extents.has_inline() || !state.tail.is_empty()
 }
 
@@ -69,10 +69,10 @@ fn is_in_motion(state: &ChunkState) -> bool {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Changes {
     /// Chunks whose validity tokens no longer hold. It can contain duplicates.
-    touched: Vec<ChunkHandle>,
+    invalidated: Vec<ChunkHandle>,
     /// For each checkpoint file, the chunks whose current state it does not contain, and those that it
     /// contains although they are gone.
-    unwritten: [BTreeSet<ChunkHandle>; 2],
+    dirty: [BTreeSet<ChunkHandle>; 2],
     frozen: Option<FrozenChunks>,
 }
 
@@ -80,82 +80,82 @@ impl Changes {
     /// Builds the dirty sets after recovery.
     pub fn recovered(replicas: &mut Replicas) -> Changes {
         let mut changes = Changes::default();
-        for (handle, replica) in replicas.iter_mut().filter(|(_, replica)| is_in_motion(&replica.state)) {
-            replica.chunk.is_unwritten = true;
-            changes.add_unwritten(*handle);
+        for (handle, replica) in replicas.iter_mut().filter(|(_, replica)| stays_dirty(&replica.state)) {
+            replica.chunk.is_dirty = true;
+            changes.mark_dirty(*handle);
         }
         changes
     }
 
     /// Invalidates the chunk's validity token, because its state, confirmation, completeness or role has
     /// changed.
-    pub(super) fn touch(&mut self, handle: ChunkHandle) {
-        if self.touched.last() != Some(&handle) {
-            self.touched.push(handle);
+    pub(super) fn invalidate_token(&mut self, handle: ChunkHandle) {
+        if self.invalidated.last() != Some(&handle) {
+            self.invalidated.push(handle);
         }
     }
 
     /// The chunks that were touched since the last call.
-    pub fn take_touched(&mut self) -> impl Iterator<Item = ChunkHandle> {
-        self.touched.drain(..)
+    pub fn take_invalidated(&mut self) -> impl Iterator<Item = ChunkHandle> {
+        self.invalidated.drain(..)
     }
 
     /// Marks the chunk as dirty for both checkpoint files.
-    fn add_unwritten(&mut self, handle: ChunkHandle) {
-        for file in &mut self.unwritten {
+    fn mark_dirty(&mut self, handle: ChunkHandle) {
+        for file in &mut self.dirty {
             file.insert(handle);
         }
     }
 
     fn before_change(&mut self, handle: ChunkHandle, before: Option<&Arc<ChunkState>>) {
-        self.touch(handle);
+        self.invalidate_token(handle);
         if let Some(frozen) = &mut self.frozen {
-            frozen.keep(handle, before);
+            frozen.preserve(handle, before);
         }
     }
 
     pub(super) fn state_mut<'a>(&mut self, chunk: &'a mut Chunk) -> &'a mut ChunkState {
         self.before_change(chunk.handle(), Some(&chunk.state.0));
-        if !chunk.is_unwritten && !Mutant::ChangeForgotten.on() {
-            chunk.is_unwritten = true;
-            self.add_unwritten(chunk.handle());
+        if !chunk.is_dirty && !Mutant::ChangeForgotten.on() {
+            chunk.is_dirty = true;
+            self.mark_dirty(chunk.handle());
         }
         Arc::make_mut(&mut chunk.state.0)
     }
 
     pub fn on_added(&mut self, chunk: &mut Chunk) {
         self.before_change(chunk.handle(), None);
-        chunk.is_unwritten = true;
-        self.add_unwritten(chunk.handle());
+        chunk.is_dirty = true;
+        self.mark_dirty(chunk.handle());
     }
 
     pub fn on_removed(&mut self, chunk: &Chunk) {
         self.before_change(chunk.handle(), Some(&chunk.state.0));
         if !Mutant::GoneForgotten.on() {
-            self.add_unwritten(chunk.handle());
+            self.mark_dirty(chunk.handle());
         }
     }
 
     /// Chunks that have changed since one of the last two checkpoints, and those that each checkpoint must
     /// look at.
-    pub fn unwritten(&self) -> impl Iterator<Item = ChunkHandle> {
-        let [one, other] = &self.unwritten;
+    pub fn dirty(&self) -> impl Iterator<Item = ChunkHandle> {
+        let [one, other] = &self.dirty;
         one.union(other).copied()
     }
 
     /// Freezes the chunks for a checkpoint in this file: all of them, or those whose current state the file
     /// does not contain.
     pub fn freeze(&mut self, replicas: &mut Replicas, file: usize, is_whole: bool) {
-        let handles = std::mem::take(&mut self.unwritten[file]);
+        let handles = std::mem::take(&mut self.dirty[file]);
         for handle in &handles {
             let Some(chunk) = replicas.get_mut(handle).map(|replica| &mut replica.chunk) else { continue };
-            chunk.is_unwritten = is_in_motion(&chunk.state);
+            chunk.is_dirty = stays_dirty(&chunk.state);
             chunk.has_unsaved_checksums = false;
-            if chunk.is_unwritten {
-                self.unwritten[file].insert(*handle);
+            if chunk.is_dirty {
+                self.dirty[file].insert(*handle);
             }
         }
-        let left = if is_whole { Left::From(ChunkHandle(0)) } else { Left::These(handles) };
+        let left = if is_whole { Remaining::From(ChunkHandle(0)) } else { Remaining::Listed(handles) };
         self.frozen = Some(FrozenChunks { left, before: BTreeMap::new() });
     }
 
@@ -164,14 +164,14 @@ impl Changes {
     pub fn next_frozen(&mut self, replicas: &Replicas) -> Option<(ChunkHandle, Option<Arc<ChunkState>>)> {
         let FrozenChunks { left, before } = self.frozen.as_mut()?;
         let next = match left {
-            Left::These(handles) => handles.pop_first(),
-            Left::From(from) => {
+            Remaining::Listed(handles) => handles.pop_first(),
+            Remaining::From(from) => {
                 let here = replicas.range(*from..).next().map(|(handle, _)| *handle);
                 let next = here.into_iter().chain(before.first_key_value().map(|(handle, _)| *handle)).min();
                 match next.and_then(|handle| handle.0.checked_add(1)) {
                     Some(after) => *from = ChunkHandle(after),
                     // No chunk comes after the highest handle, which only a faulty or hostile server uses.
-                    None => *left = Left::These(BTreeSet::new()),
+                    None => *left = Remaining::Listed(BTreeSet::new()),
                 }
                 next
             }
@@ -186,8 +186,8 @@ impl Changes {
 
     /// Panics if the next checkpoint would overlook a chunk.
     pub fn check(&self, replicas: &Replicas) {
-        for (handle, _) in replicas.iter().filter(|(_, chunk)| is_in_motion(&chunk.state)) {
-            let is_known = self.unwritten.iter().all(|file| file.contains(handle));
+        for (handle, _) in replicas.iter().filter(|(_, chunk)| stays_dirty(&chunk.state)) {
+            let is_known = self.dirty.iter().all(|file| file.contains(handle));
             assert!(is_known || Mutant::ChangeForgotten.on(), "{handle}: missing from the next checkpoint");
         }
     }

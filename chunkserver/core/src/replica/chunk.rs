@@ -23,7 +23,7 @@ use std::sync::Arc;
 pub(crate) struct Chunk {
     pub state: TrackedState,
     /// `Changes` has noted that neither checkpoint file contains the current state.
-    pub(super) is_unwritten: bool,
+    pub(super) is_dirty: bool,
     /// Some data was written back from the log to extents, and no checkpoint contains its checksums yet.
     pub has_unsaved_checksums: bool,
     /// The lease under which the masters confirmed the configuration. The store serves reads only if this is
@@ -53,7 +53,7 @@ impl Chunk {
             durable: state.last_point().1,
             logged_commit: state.committed(),
             state: state.into(),
-            is_unwritten: false,
+            is_dirty: false,
             has_unsaved_checksums: false,
             confirmed: None,
             completeness: Completeness::Unchecked,
@@ -169,22 +169,22 @@ impl<'a> ChunkMut<'a> {
     }
 
     /// Clears the chunk's validity token at the end of this step.
-    pub(super) fn touch(&mut self) {
-        self.changes.touch(self.chunk.handle());
+    pub(super) fn invalidate_token(&mut self) {
+        self.changes.invalidate_token(self.chunk.handle());
     }
 
     pub fn set_confirmed(&mut self, session: Option<SessionId>) {
-        self.touch();
+        self.invalidate_token();
         self.chunk.confirmed = session;
     }
 
     pub(super) fn set_completeness(&mut self, completeness: Completeness) {
-        self.touch();
+        self.invalidate_token();
         self.chunk.completeness = completeness;
     }
 
     /// Frees the memory of empty queues. A store can have millions of chunks, most of them idle.
-    pub(super) fn rest(&mut self) {
+    pub(super) fn shrink_queues(&mut self) {
         if self.waiting.is_empty() {
             self.waiting = vec![];
         }

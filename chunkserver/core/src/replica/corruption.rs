@@ -13,11 +13,11 @@ use crate::store::format::Record;
 use common::Epoch;
 
 /// A corrupt copy is reported to the masters this often, in milliseconds.
-const REPORT_AGAIN_MS: u64 = 500;
+const REPORT_INTERVAL_MS: u64 = 500;
 
 impl Chunk {
     /// The epoch of the tombstone that would mark this replica as corrupt. `None` for a removed replica.
-    pub fn corruption_note(&self) -> Option<Epoch> {
+    pub fn corruption_marker(&self) -> Option<Epoch> {
         (!self.state.removed).then_some(self.epoch())
     }
 }
@@ -26,20 +26,20 @@ impl ChunkMut<'_> {
     /// Another replica has committed a record that this one lacks, although a commit needs all of them.
     pub(super) fn found_incomplete(&mut self, cx: &mut Context) {
         self.set_completeness(Completeness::Incomplete);
-        self.must_be_replaced(cx);
+        self.mark_for_replacement(cx);
     }
 
-    fn must_be_replaced(&self, cx: &mut Context) {
+    fn mark_for_replacement(&self, cx: &mut Context) {
         if cx.lists.corrupt.insert(self.handle()) {
-            cx.lists.corrupt_before.remove(&self.handle());
-            self.note_corrupt(cx);
-            cx.timer_in(REPORT_AGAIN_MS, Timer::Corrupt(self.handle()));
+            cx.lists.corrupt_before_restart.remove(&self.handle());
+            self.log_corruption_marker(cx);
+            cx.timer_in(REPORT_INTERVAL_MS, Timer::Corrupt(self.handle()));
         }
     }
 
     /// Notes on disk that the replica is corrupt. The note holds for one epoch.
-    pub(super) fn note_corrupt(&self, cx: &mut Context) {
-        if let Some(epoch) = self.corruption_note() {
+    pub(super) fn log_corruption_marker(&self, cx: &mut Context) {
+        if let Some(epoch) = self.corruption_marker() {
             cx.store.record(&Record::Removed { handle: self.handle(), epoch }, OnDurable::None);
         }
     }
@@ -48,14 +48,14 @@ impl ChunkMut<'_> {
 impl ReplicaMut<'_> {
     /// Marks and reports the replica after a read has found a checksum mismatch.
     pub fn found_corrupt(&mut self, cx: &mut Context) {
-        self.chunk.must_be_replaced(cx);
+        self.chunk.mark_for_replacement(cx);
         self.report_corrupt(cx);
     }
 
     /// Reports a corrupt copy again, unless it was removed.
     pub fn report_corrupt_again(&mut self, cx: &mut Context) {
         if cx.lists.corrupt.contains(&self.chunk.handle()) {
-            cx.timer_in(REPORT_AGAIN_MS, Timer::Corrupt(self.chunk.handle()));
+            cx.timer_in(REPORT_INTERVAL_MS, Timer::Corrupt(self.chunk.handle()));
             self.report_corrupt(cx);
         }
     }
@@ -67,7 +67,7 @@ impl ReplicaMut<'_> {
             (cx.lists.busy.contains(&chunk.handle()) || !chunk.waiting.is_empty()) && !is_stuck;
         // A removed strip still matters: a recovery of the masters can put it back into use.
         let is_used = !chunk.state.removed || chunk.handle().is_strip();
-        if is_used && !is_unsettled && cx.in_session().is_some() {
+        if is_used && !is_unsettled && cx.current_lease().is_some() {
             chunk.query_masters(QueryKind::Corrupt { epoch: chunk.epoch() }, cx);
         }
     }

@@ -13,16 +13,16 @@ use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::{Code, Mutant};
 
 /// Approximate maximum size of the locations in one response, in bytes. Further ones are left out.
-const PLACES_BYTES: usize = 12 * 1024;
+const LOCATIONS_BYTES_MAX: usize = 12 * 1024;
 /// Maximum size of a location without its checksums, and of one checksum, in bytes.
-const PLACE_BYTES: usize = 32;
+const LOCATION_BYTES: usize = 32;
 const CRC_BYTES: usize = 5;
 
 impl ReplicaMut<'_> {
     /// A client on this host asks where data is.
     pub fn locate(&mut self, request: ClientRequest, cx: &mut Context) {
         let Some(request) = self.may_serve(request, cx) else { return };
-        let Some(extents) = self.at_rest(&request) else { return cx.refuse(&request, Code::Busy) };
+        let Some(extents) = self.stable_extents(&request) else { return cx.refuse(&request, Code::Busy) };
         let missing = extents.iter().flat_map(|e| cx.store.missing_pages(e)).collect::<Vec<_>>();
         match missing.is_empty() {
             true => self.send_locations(&request, extents, cx),
@@ -33,7 +33,10 @@ impl ReplicaMut<'_> {
     /// Continues a `Locate` after its checksum pages were loaded. The chunk may have changed in the meantime.
     pub fn on_pages_loaded(&mut self, request: ClientRequest, cx: &mut Context) {
         let Some(request) = self.may_serve(request, cx) else { return };
-        match self.at_rest(&request).filter(|all| all.iter().all(|e| cx.store.missing_pages(e).is_empty())) {
+        match self
+            .stable_extents(&request)
+            .filter(|all| all.iter().all(|e| cx.store.missing_pages(e).is_empty()))
+        {
             Some(extents) => self.send_locations(&request, extents, cx),
             None => cx.refuse(&request, Code::Busy),
         }
@@ -41,10 +44,10 @@ impl ReplicaMut<'_> {
 
     /// The extents in the requested range, if all writes to the chunk are committed and all of this data is
     /// in extents. None of it may be trimmed.
-    fn at_rest(&self, request: &ClientRequest) -> Option<Vec<Extent>> {
+    fn stable_extents(&self, request: &ClientRequest) -> Option<Vec<Extent>> {
         let ClientChunk::Locate { offset, len, .. } = request.msg else { unreachable!() };
         let state = &self.chunk.state;
-        if !(state.tail.is_empty() && self.is_settled() || Mutant::StampWithTail.on()) {
+        if !(state.tail.is_empty() && self.has_all_acked_writes() || Mutant::StampWithTail.on()) {
             return None;
         }
         let to = (offset + u64::from(len)).min(u64::from(state.length));
@@ -58,13 +61,13 @@ impl ReplicaMut<'_> {
 
     fn send_locations(&self, request: &ClientRequest, extents: Vec<Extent>, cx: &mut Context) {
         let ClientChunk::Locate { handle, offset, len } = request.msg else { unreachable!() };
-        let session = cx.in_session().expect("`may_serve` has checked the lease");
+        let session = cx.current_lease().expect("`may_serve` has checked the lease");
         let mut to = (offset + u64::from(len)).min(u64::from(self.chunk.state.length));
         let (mut places, mut bytes) = (vec![], 0);
         for extent in &extents {
             let Some(place) = cx.store.place_of(extent) else { return cx.refuse(request, Code::Busy) };
-            bytes += PLACE_BYTES + place.crcs.len() * CRC_BYTES;
-            if bytes > PLACES_BYTES {
+            bytes += LOCATION_BYTES + place.crcs.len() * CRC_BYTES;
+            if bytes > LOCATIONS_BYTES_MAX {
                 to = u64::from(place.offset);
                 break;
             }

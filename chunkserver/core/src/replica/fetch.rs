@@ -18,9 +18,9 @@ use common::{Code, Epoch, Serial, Span, StoreId, Time};
 /// A fetch repeats its request if no data has come for this time, in milliseconds, since a message may be
 /// lost. Each further attempt waits twice as long, because more requests would add to the load of a busy
 /// link.
-const FETCH_AGAIN_MS: u64 = 500;
+const FETCH_RETRY_MS: u64 = 500;
 /// The retry interval is doubled at most this many times.
-const FETCH_DOUBLED_MAX: u32 = 4;
+const BACKOFF_DOUBLINGS_MAX: u32 = 4;
 
 /// A record whose data is being fetched.
 #[derive(Clone, Debug)]
@@ -34,7 +34,7 @@ pub(super) struct Fetch {
     writing: bool,
     crcs: Vec<u32>,
     /// When the current fragment was last requested, and how often without a response.
-    asked: Time,
+    sent_at: Time,
     retries: u32,
 }
 
@@ -57,8 +57,8 @@ impl ChunkMut<'_> {
     /// Fetches a record from a store that has it among its uncommitted ones.
     pub(super) fn start_fetch(&mut self, from: StoreId, serial: Serial, cx: &mut Context) {
         self.end_fetch(cx);
-        let (op, blocks, crcs, asked) = (None, None, vec![], cx.now);
-        let fetch = Fetch { from, serial, index: 0, op, blocks, writing: false, crcs, asked, retries: 0 };
+        let (op, blocks, crcs, sent_at) = (None, None, vec![], cx.now);
+        let fetch = Fetch { from, serial, index: 0, op, blocks, writing: false, crcs, sent_at, retries: 0 };
         self.fetch = Some(Box::new(fetch));
         cx.lists.fetching.insert(self.handle());
         self.request_fragment(cx);
@@ -68,21 +68,21 @@ impl ChunkMut<'_> {
     fn request_fragment(&mut self, cx: &mut Context) {
         let (handle, epoch) = (self.handle(), self.epoch());
         let Some(fetch) = self.fetch.as_mut().filter(|f| !f.writing) else { return };
-        fetch.asked = cx.now;
+        fetch.sent_at = cx.now;
         cx.send(fetch.from, Peer::Fetch { handle, epoch, serial: fetch.serial, index: fetch.index });
     }
 
     /// Repeats the request if nothing has come for too long.
-    pub(super) fn fetch_again(&mut self, cx: &mut Context) {
-        let is_late = |f: &&mut Box<Fetch>| cx.now >= f.asked + Span::from_ms(FETCH_AGAIN_MS << f.retries);
+    pub(super) fn retry_fetch_if_late(&mut self, cx: &mut Context) {
+        let is_late = |f: &&mut Box<Fetch>| cx.now >= f.sent_at + Span::from_ms(FETCH_RETRY_MS << f.retries);
         if let Some(fetch) = self.fetch.as_mut().filter(is_late) {
-            fetch.retries = (fetch.retries + 1).min(FETCH_DOUBLED_MAX);
+            fetch.retries = (fetch.retries + 1).min(BACKOFF_DOUBLINGS_MAX);
             self.request_fragment(cx);
         }
     }
 
     /// The connection to a store broke and was made again. Repeats a request to it, since that or its response may be lost.
-    pub fn fetch_anew(&mut self, from: StoreId, cx: &mut Context) {
+    pub fn retry_fetch_from(&mut self, from: StoreId, cx: &mut Context) {
         if self.fetch.as_ref().is_some_and(|fetch| fetch.from == from) {
             self.request_fragment(cx);
         }

@@ -15,7 +15,7 @@ pub(crate) struct ForkTarget {
     /// The length of the fork in bytes, if it exists.
     pub length: Option<u64>,
     /// The fork has or may have had a tombstone, so it must not be created.
-    pub is_over: bool,
+    pub is_deleted: bool,
 }
 
 impl ChunkMut<'_> {
@@ -56,14 +56,15 @@ impl ReplicaMut<'_> {
         if !follows || config.members != chunk.config().members || cx.tombstones.contains(to) {
             return;
         }
-        if target.is_over {
+        if target.is_deleted {
             // The refusal leads to a new epoch, in which the masters assign the fork another handle.
             return chunk.refuse_apply(from, Code::NoSuchChunk, cx);
         }
-        chunk.advance(point.1, cx);
-        let at_rest = chunk.state.last == point && chunk.state.tail.is_empty() || Mutant::ForkWithTail.on();
+        chunk.commit_up_to(point.1, cx);
+        let is_drained =
+            chunk.state.last == point && chunk.state.tail.is_empty() || Mutant::ForkWithTail.on();
         // If this replica has not committed everything yet, the primary repeats its request.
-        if at_rest && config.sealed == Some(chunk.state.length as u64) {
+        if is_drained && config.sealed == Some(chunk.state.length as u64) {
             chunk.make_fork(config, target, cx);
             if Mutant::ForkEarly.on() {
                 self.on_fork_durable(epoch, to, target, cx);

@@ -18,11 +18,11 @@ impl ChunkMut<'_> {
         let state = self.state_mut();
         (state.config, state.removed) = (config, false);
         if cx.lists.is_corrupt(self.handle()) {
-            self.note_corrupt(cx);
+            self.log_corruption_marker(cx);
         }
         cx.defer(Task::Configured(self.handle(), self.epoch()));
         if is_new_epoch {
-            self.forget_applies(cx);
+            self.discard_queued_applies(cx);
         }
     }
 
@@ -55,7 +55,7 @@ impl ChunkMut<'_> {
 
     /// Advances the commit point. Blocks with overwritten data become free only when the log contains the new
     /// commit point, since recovery with the old one still needs them.
-    pub(super) fn advance(&mut self, serial: Serial, cx: &mut Context) {
+    pub(super) fn commit_up_to(&mut self, serial: Serial, cx: &mut Context) {
         // The copy of a removed replica must not change: a new copy may build on it and refer to its blocks.
         if self.state.removed {
             return;
@@ -80,7 +80,7 @@ impl ChunkMut<'_> {
         for (segment, block) in freed.shared {
             cx.store.alloc.share(segment, block);
         }
-        self.watch_many_clients(cx);
+        self.expire_clients_if_many(cx);
         let overdue = serial.0 - self.logged_commit.0 >= COMMIT_LOGGED_EVERY;
         if Mutant::FreeAtCommit.on() {
             cx.store.free(freed.free);
@@ -98,18 +98,18 @@ impl ChunkMut<'_> {
 
     /// Schedules the expiry of idle clients if the chunk's reply cache is large. Called after commits and
     /// after a copy is installed.
-    pub fn watch_many_clients(&self, cx: &mut Context) {
+    pub fn expire_clients_if_many(&self, cx: &mut Context) {
         if self.state.answers.len() > CHUNK_CLIENTS_MAX {
-            cx.watch_clients(self.handle(), self.state.committed());
+            cx.schedule_client_expiry(self.handle(), self.state.committed());
         }
     }
 
     /// Evicts the cached replies of clients that have written nothing after the write `until`.
-    pub fn forget_clients(&mut self, until: Option<Serial>, cx: &mut Context) {
+    pub fn expire_clients(&mut self, until: Option<Serial>, cx: &mut Context) {
         if let Some(until) = until {
             self.state_mut().forget(until);
         }
-        self.watch_many_clients(cx);
+        self.expire_clients_if_many(cx);
     }
 }
 

@@ -15,7 +15,7 @@ impl ReplicaMut<'_> {
         let mut has_resumed = false;
         if let Err(refusal @ Refusal { code: Code::RepairVoid, .. }) = &mut answer {
             has_resumed = self.primary.as_mut().is_some_and(|primary| {
-                primary.on_repair_void(&self.chunk, cx) || primary.end_switch(&self.chunk, cx)
+                primary.on_repair_cancelled(&self.chunk, cx) || primary.end_switch(&self.chunk, cx)
             });
             // Waiting clients may get the refusal, too. The end of a repair is no reason for them to give up.
             refusal.code = Code::Reconfiguring;
@@ -66,11 +66,11 @@ impl ReplicaMut<'_> {
             // If the new primary was restarted and gets no writes, only a request of another replica makes it
             // start the takeover.
             let nonce = cx.store.next_nonce();
-            chunk.ask_commit(config.primary, config.epoch, nonce, cx);
+            chunk.request_commit_point(config.primary, config.epoch, nonce, cx);
             return chunk.refuse_waiting(refused(Code::Reconfiguring, config.handle), cx);
         }
         if config.epoch == known {
-            chunk.set_confirmed(cx.in_session());
+            chunk.set_confirmed(cx.current_lease());
             let mut sealing = vec![];
             if let Some(primary) = self.primary {
                 primary.on_fork_refused();
@@ -112,8 +112,8 @@ impl ReplicaMut<'_> {
         let code = if is_deleted { Code::NoSuchChunk } else { Code::StaleEpoch };
         self.chunk.refuse_waiting(refused(code, handle), cx);
         self.chunk.fail_reads(code, cx);
-        self.chunk.forget_applies(cx);
+        self.chunk.discard_queued_applies(cx);
         cx.lists.corrupt.remove(&handle);
-        cx.lists.corrupt_before.remove(&handle);
+        cx.lists.corrupt_before_restart.remove(&handle);
     }
 }

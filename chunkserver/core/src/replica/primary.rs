@@ -16,7 +16,7 @@ mod truncations;
 mod writes;
 
 pub(crate) use joining::CopyRequest;
-pub(crate) use writes::remembered_answer;
+pub(crate) use writes::cached_reply;
 
 use crate::context::{Context, Writer, refused};
 use crate::replica::{Chunk, ReplicaMut};
@@ -97,7 +97,7 @@ impl ReplicaMut<'_> {
     pub fn step_down(&mut self, code: Code, cx: &mut Context) {
         let Some(primary) = self.primary.take() else { return };
         cx.lists.busy.remove(&self.chunk.handle());
-        self.chunk.touch();
+        self.chunk.invalidate_token();
         let Pauses { sealing, forking, .. } = primary.pauses;
         let cloning = forking.into_iter().flat_map(|forking| forking.into_clients());
         let writing = primary.replies.into_values().flatten().map(Writer::reply_to);

@@ -12,7 +12,7 @@ use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::{Code, Epoch, Mutant, Refusal, StoreId};
 
 /// A read waits this long for the primary's commit point, in milliseconds, before it is refused.
-const ASK_COMMIT_MS: u64 = 300;
+const COMMIT_POINT_TIMEOUT_MS: u64 = 300;
 
 /// A read that waits for the primary's commit point.
 #[derive(Clone, Debug)]
@@ -25,7 +25,7 @@ impl ReplicaMut<'_> {
     pub fn read(&mut self, request: ClientRequest, cx: &mut Context) {
         let ClientChunk::Read { stale, .. } = request.msg else { unreachable!() };
         let Some(request) = self.may_serve(request, cx) else { return };
-        if self.is_settled() || stale || Mutant::ReadWithoutAsking.on() {
+        if self.has_all_acked_writes() || stale || Mutant::ReadWithoutAsking.on() {
             self.chunk.read_now(&request, cx);
         } else if self.chunk.config().primary == cx.id {
             self.when_authoritative(request, cx, Chunk::read_now);
@@ -45,15 +45,15 @@ impl ReplicaMut<'_> {
     /// Returns the exact length of the chunk and its state on this store.
     pub fn stat(&mut self, request: ClientRequest, cx: &mut Context) {
         let Some(request) = self.may_serve(request, cx) else { return };
-        match self.chunk.config().primary != cx.id || self.is_settled() {
+        match self.chunk.config().primary != cx.id || self.has_all_acked_writes() {
             true => self.chunk.stat_now(&request, cx),
             false => self.when_authoritative(request, cx, Chunk::stat_now),
         }
     }
 
     /// Whether it is certain, without a request to the primary, that the committed data contains every acknowledged write.
-    pub(super) fn is_settled(&self) -> bool {
-        self.chunk.state.tail.is_empty() && self.chunk.completeness() != Completeness::Doubtful
+    pub(super) fn has_all_acked_writes(&self) -> bool {
+        self.chunk.state.tail.is_empty() && self.chunk.completeness() != Completeness::PossiblyBehind
             || self.is_authoritative()
     }
 
@@ -62,11 +62,11 @@ impl ReplicaMut<'_> {
     pub(super) fn may_serve(&mut self, request: ClientRequest, cx: &mut Context) -> Option<ClientRequest> {
         let handle = self.chunk.handle();
         let must_compare = self.chunk.completeness() == Completeness::Unchecked
-            && cx.is_older(handle)
+            && cx.predates_process(handle)
             && !self.is_authoritative()
             && !Mutant::ReadUncompared.on();
         let chunk = &mut self.chunk;
-        match cx.in_session() {
+        match cx.current_lease() {
             _ if chunk.is_stale(request.epoch) => cx.refuse(&request, Code::StaleEpoch),
             None => cx.refuse(&request, Code::NotInSession),
             Some(session)
@@ -120,19 +120,19 @@ impl ReplicaMut<'_> {
 
     /// Finds out which writes are committed. After a restart a store does not know that of its last writes, and the
     /// primary sends its commit point only after new ones.
-    pub fn settle_tail(&mut self, cx: &mut Context) {
+    pub fn resolve_uncommitted(&mut self, cx: &mut Context) {
         let chunk = &mut self.chunk;
         let ChunkConfig { epoch, primary, .. } = *chunk.config();
         if self.primary.is_some()
             || chunk.state.tail.is_empty()
             || chunk.state.removed
-            || cx.in_session().is_none()
+            || cx.current_lease().is_none()
         {
             return;
         }
         match primary == cx.id {
             true => chunk.query_masters(QueryKind::Takeover { epoch }, cx),
-            false => chunk.ask_commit(primary, epoch, cx.store.next_nonce(), cx),
+            false => chunk.request_commit_point(primary, epoch, cx.store.next_nonce(), cx),
         }
     }
 }
@@ -144,8 +144,8 @@ impl ChunkMut<'_> {
             return cx.refuse(&request, Code::Busy);
         }
         self.reads.push(PendingRead { nonce, request });
-        self.ask_commit(self.config().primary, self.epoch(), nonce, cx);
-        cx.timer_in(ASK_COMMIT_MS, Timer::Read(self.handle()));
+        self.request_commit_point(self.config().primary, self.epoch(), nonce, cx);
+        cx.timer_in(COMMIT_POINT_TIMEOUT_MS, Timer::Read(self.handle()));
     }
 
     /// The primary has sent its commit point. Reads that wait for this response, or for an earlier one,
@@ -156,7 +156,7 @@ impl ChunkMut<'_> {
         }
         let answered: Vec<_>;
         (answered, self.reads) = std::mem::take(&mut self.reads).into_iter().partition(|r| r.nonce <= nonce);
-        if self.completeness() == Completeness::Doubtful && !answered.is_empty() {
+        if self.completeness() == Completeness::PossiblyBehind && !answered.is_empty() {
             self.set_completeness(Completeness::Complete);
         }
         answered.iter().for_each(|read| self.read_now(&read.request, cx));
@@ -178,7 +178,7 @@ impl ChunkMut<'_> {
 
 impl Chunk {
     /// Asks the primary of an epoch for its commit point.
-    pub(super) fn ask_commit(&self, primary: StoreId, epoch: Epoch, nonce: u64, cx: &mut Context) {
+    pub(super) fn request_commit_point(&self, primary: StoreId, epoch: Epoch, nonce: u64, cx: &mut Context) {
         cx.send(primary, Peer::AskCommit { handle: self.handle(), epoch, nonce });
     }
 

@@ -74,7 +74,7 @@ impl ChunkMut<'_> {
         if serial.0 == before.1.0 + 1 && after != before.0 && !Mutant::LedAsNew.on() {
             return Err(Code::Reconfiguring);
         }
-        self.advance(committed, cx);
+        self.commit_up_to(committed, cx);
         let last = self.state.last_point().1;
         if serial <= last {
             let same = |r: &TailRecord| r.op.origin == write.op.origin && r.op.request == write.op.request;
@@ -89,7 +89,7 @@ impl ChunkMut<'_> {
             // The primary has sent a queued write again. If its data is being fetched, the request may be
             // lost. If the data or the space for it was missing, it may be available now.
             match self.is_fetching() {
-                true => self.fetch_again(cx),
+                true => self.retry_fetch_if_late(cx),
                 false => self.append_queued(cx),
             }
             return Ok(());
@@ -103,7 +103,7 @@ impl ChunkMut<'_> {
         if write.inline.is_some() {
             // Inline data needs space only when a checkpoint writes it back from the log. If there is none now,
             // the write must be refused now.
-            cx.store.has_room(write.op.len, SpaceClass::Reserved)?;
+            cx.store.check_space(write.op.len, SpaceClass::Reserved)?;
         }
         self.queue.push_back(write);
         self.append_queued(cx);
@@ -118,8 +118,8 @@ impl ChunkMut<'_> {
                     RecordPlace::Inline { data: Inline(data.clone()), crcs: piece.crcs.clone() }
                 }
                 None if self.is_fetching() => return,
-                None if cx.staged.complete(op.request) == Some(op.len) => cx.staged.claim(op.request),
-                None if cx.staged.want(op.request, op.len, self.handle()) => return,
+                None if cx.staged.complete_len(op.request) == Some(op.len) => cx.staged.claim(op.request),
+                None if cx.staged.register_waiter(op.request, op.len, self.handle()) => return,
                 None => return self.start_fetch(*from, op.serial, cx),
             };
             let op = self.queue.pop_front().expect("there is a front").op;
@@ -128,7 +128,7 @@ impl ChunkMut<'_> {
     }
 
     /// Drops the writes of a primary that are not in the log yet.
-    pub fn forget_applies(&mut self, cx: &mut Context) {
+    pub fn discard_queued_applies(&mut self, cx: &mut Context) {
         self.end_fetch(cx);
         self.queue = VecDeque::new();
     }
@@ -145,8 +145,8 @@ impl ChunkMut<'_> {
         if !self.follows(from, epoch) {
             return;
         }
-        self.advance(committed, cx);
-        self.rest();
+        self.commit_up_to(committed, cx);
+        self.shrink_queues();
         if self.state.tail.is_empty() && self.logged_commit < self.state.committed() {
             // Log the commit point, so that after a restart the store can serve reads without asking the
             // primary.
@@ -167,8 +167,8 @@ impl ChunkMut<'_> {
         cx: &mut Context,
     ) {
         if self.follows(from, epoch) {
-            self.forget_applies(cx);
-            self.advance(committed, cx);
+            self.discard_queued_applies(cx);
+            self.commit_up_to(committed, cx);
             self.truncate_tail(keep, OnDurable::TailTruncated(self.handle(), epoch), cx);
         }
     }
@@ -196,7 +196,7 @@ impl ReplicaMut<'_> {
             // The primary has repeated its message, and the first record may not be durable yet. Write
             // another one, since the answer must wait until the epoch is durable.
             cx.store.record(&Record::Config(config), ticket);
-            self.chunk.forget_applies(cx);
+            self.chunk.discard_queued_applies(cx);
         }
     }
 

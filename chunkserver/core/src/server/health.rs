@@ -18,7 +18,7 @@ pub struct Health {
 
 /// Why the lease of a store is not renewed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unfit {
+pub enum Unhealthy {
     DiskStalled,
     NotAccepting,
 }
@@ -30,12 +30,12 @@ impl Health {
     }
 
     /// Whether the store may send a heartbeat.
-    pub fn may_renew(self) -> Result<(), Unfit> {
+    pub fn may_renew(self) -> Result<(), Unhealthy> {
         if self.oldest_disk_op_ms > DISK_HUNG_MS {
-            return Err(Unfit::DiskStalled);
+            return Err(Unhealthy::DiskStalled);
         }
         if self.not_accepting_ms > NOT_ACCEPTING_MS {
-            return Err(Unfit::NotAccepting);
+            return Err(Unhealthy::NotAccepting);
         }
         Ok(())
     }
@@ -55,8 +55,8 @@ mod tests {
     fn a_store_that_would_keep_clients_waiting_gets_no_renewal() {
         let health = |oldest_disk_op_ms, not_accepting_ms| Health { oldest_disk_op_ms, not_accepting_ms };
         assert_eq!(health(DISK_HUNG_MS, NOT_ACCEPTING_MS).may_renew(), Ok(()));
-        assert_eq!(health(DISK_HUNG_MS + 1, 0).may_renew(), Err(Unfit::DiskStalled));
-        assert_eq!(health(0, NOT_ACCEPTING_MS + 1).may_renew(), Err(Unfit::NotAccepting));
+        assert_eq!(health(DISK_HUNG_MS + 1, 0).may_renew(), Err(Unhealthy::DiskStalled));
+        assert_eq!(health(0, NOT_ACCEPTING_MS + 1).may_renew(), Err(Unhealthy::NotAccepting));
         assert!(health(DISK_LATE_MS, 0).is_disk_late() && !health(DISK_LATE_MS - 1, 0).is_disk_late());
     }
 }

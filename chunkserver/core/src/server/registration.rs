@@ -25,22 +25,22 @@ pub struct Registration {
 
 /// The next step of a registration.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Next {
+pub enum NextStep {
     /// The masters have given the store this lease, and will give the next chunk this handle or a higher one.
     Begin(StoreId, SessionId, ChunkHandle),
     /// The masters are being recovered, and request the list of the store's chunks after this handle.
     ReportChunks(Option<ChunkHandle>),
     /// Register again after this pause.
-    Again(Obstacle, Span),
+    Retry(RetryReason, Span),
     /// The masters know the store as one of another chunkserver. Its disk may come from there.
-    TakeOver(Refusal),
+    AdoptMovedDisk(Refusal),
     /// The masters refuse the store for good.
     GiveUp(Refusal),
 }
 
 /// Why a store has no lease yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Obstacle {
+pub enum RetryReason {
     /// No leading master has answered.
     NoAnswer,
     /// The masters consider the store's previous process alive.
@@ -61,46 +61,46 @@ pub enum Obstacle {
 
 impl Registration {
     /// Handles the answer. An error contains the refusal if all masters refuse this server.
-    pub fn on_answer(&mut self, now: Time, answer: Result<StoreReply, Option<Refusal>>) -> Next {
+    pub fn on_answer(&mut self, now: Time, answer: Result<StoreReply, Option<Refusal>>) -> NextStep {
         let (refusal, is_by_leader) = match answer {
             Ok(StoreReply::Registered { store, session, next_chunk, .. }) => {
                 let generation = session.generation();
                 if generation < self.generation {
-                    return Next::Again(Obstacle::OldMasters(generation), REFUSED_PAUSE);
+                    return NextStep::Retry(RetryReason::OldMasters(generation), REFUSED_PAUSE);
                 }
                 self.in_use_since = None;
-                return Next::Begin(store, session, next_chunk);
+                return NextStep::Begin(store, session, next_chunk);
             }
-            Ok(StoreReply::RequestChunks { after }) => return Next::ReportChunks(after),
+            Ok(StoreReply::RequestChunks { after }) => return NextStep::ReportChunks(after),
             Ok(StoreReply::Refused { refusal, .. }) => (refusal, true),
             Err(Some(refusal)) => (refusal, false),
-            Ok(_) | Err(None) => return Next::Again(Obstacle::NoAnswer, Span(0)),
+            Ok(_) | Err(None) => return NextStep::Retry(RetryReason::NoAnswer, Span(0)),
         };
         if !self.has_certificate && demands_certificate(&refusal) {
-            return Next::Again(Obstacle::NoCertificate, REFUSED_PAUSE);
+            return NextStep::Retry(RetryReason::NoCertificate, REFUSED_PAUSE);
         }
         if !is_by_leader {
-            return Next::Again(Obstacle::WrongMasters(refusal), REFUSED_PAUSE);
+            return NextStep::Retry(RetryReason::WrongMasters(refusal), REFUSED_PAUSE);
         }
         match refusal.code {
             Code::StoreInUse => self.on_in_use(now, refusal),
             // A store must register by TLS once there are certificates.
             Code::NoRight if self.has_certificate => {
-                Next::Again(Obstacle::OldConnection(refusal), REFUSED_PAUSE)
+                NextStep::Retry(RetryReason::OldConnection(refusal), REFUSED_PAUSE)
             }
-            Code::WrongStore => Next::TakeOver(refusal),
-            _ => Next::GiveUp(refusal),
+            Code::WrongStore => NextStep::AdoptMovedDisk(refusal),
+            _ => NextStep::GiveUp(refusal),
         }
     }
 
     /// After a short power failure the host has another boot id, so the masters take the previous process for
     /// one on another host. They refuse the store until the lease of that process has ended.
-    fn on_in_use(&mut self, now: Time, refusal: Refusal) -> Next {
+    fn on_in_use(&mut self, now: Time, refusal: Refusal) -> NextStep {
         let is_new = self.in_use_since.is_none();
         if now.since(*self.in_use_since.get_or_insert(now)) >= IN_USE_LIMIT {
-            return Next::GiveUp(refusal);
+            return NextStep::GiveUp(refusal);
         }
-        Next::Again(Obstacle::InUse { refusal, is_new }, IN_USE_PAUSE)
+        NextStep::Retry(RetryReason::InUse { refusal, is_new }, IN_USE_PAUSE)
     }
 }
 
@@ -131,27 +131,30 @@ mod tests {
     #[test]
     fn a_store_waits_for_the_end_of_the_lease_that_its_previous_process_had() {
         let mut registration = Registration::default();
-        let in_use = |is_new| Obstacle::InUse { refusal: Code::StoreInUse.into(), is_new };
+        let in_use = |is_new| RetryReason::InUse { refusal: Code::StoreInUse.into(), is_new };
         let mut answered = |ms, answer| registration.on_answer(at(ms), answer);
-        assert_eq!(answered(0, refused(Code::StoreInUse)), Next::Again(in_use(true), IN_USE_PAUSE));
-        assert_eq!(answered(SESSION_MS, refused(Code::StoreInUse)), Next::Again(in_use(false), IN_USE_PAUSE));
+        assert_eq!(answered(0, refused(Code::StoreInUse)), NextStep::Retry(in_use(true), IN_USE_PAUSE));
+        assert_eq!(
+            answered(SESSION_MS, refused(Code::StoreInUse)),
+            NextStep::Retry(in_use(false), IN_USE_PAUSE)
+        );
         let session = SessionId::first(0);
-        let begun = Next::Begin(StoreId(3), session, ChunkHandle(9));
+        let begun = NextStep::Begin(StoreId(3), session, ChunkHandle(9));
         assert_eq!(answered(SESSION_MS + 100, registered(session)), begun);
         // Later, another process really uses the store.
         let later = 20 * SESSION_MS;
-        assert_eq!(answered(later, refused(Code::StoreInUse)), Next::Again(in_use(true), IN_USE_PAUSE));
+        assert_eq!(answered(later, refused(Code::StoreInUse)), NextStep::Retry(in_use(true), IN_USE_PAUSE));
         let given_up = answered(later + 5 * SESSION_MS, refused(Code::StoreInUse));
-        assert_eq!(given_up, Next::GiveUp(Code::StoreInUse.into()));
+        assert_eq!(given_up, NextStep::GiveUp(Code::StoreInUse.into()));
     }
 
     #[test]
     fn masters_from_before_the_last_recovery_give_no_lease() {
         let mut registration = Registration { generation: 2, ..Registration::default() };
         let old = registration.on_answer(at(0), registered(SessionId::first(1)));
-        assert_eq!(old, Next::Again(Obstacle::OldMasters(1), REFUSED_PAUSE));
+        assert_eq!(old, NextStep::Retry(RetryReason::OldMasters(1), REFUSED_PAUSE));
         let begun = registration.on_answer(at(0), registered(SessionId::first(2)));
-        assert!(matches!(begun, Next::Begin(..)));
+        assert!(matches!(begun, NextStep::Begin(..)));
     }
 
     #[test]
@@ -163,16 +166,16 @@ mod tests {
         for answer in
             [Ok(StoreReply::Refused { refusal: needs_one.clone(), leader: None }), Err(Some(needs_one))]
         {
-            assert_eq!(next(false, answer), Next::Again(Obstacle::NoCertificate, REFUSED_PAUSE));
+            assert_eq!(next(false, answer), NextStep::Retry(RetryReason::NoCertificate, REFUSED_PAUSE));
         }
         let no_right = Refusal::from(Code::NoRight);
-        assert_eq!(next(false, refused(Code::NoRight)), Next::GiveUp(no_right.clone()));
-        let reconnects = Next::Again(Obstacle::OldConnection(no_right), REFUSED_PAUSE);
+        assert_eq!(next(false, refused(Code::NoRight)), NextStep::GiveUp(no_right.clone()));
+        let reconnects = NextStep::Retry(RetryReason::OldConnection(no_right), REFUSED_PAUSE);
         assert_eq!(next(true, refused(Code::NoRight)), reconnects);
         let version = Refusal::from(Code::UnknownVersion);
-        let other_masters = Next::Again(Obstacle::WrongMasters(version.clone()), REFUSED_PAUSE);
+        let other_masters = NextStep::Retry(RetryReason::WrongMasters(version.clone()), REFUSED_PAUSE);
         assert_eq!(next(true, Err(Some(version))), other_masters);
-        assert_eq!(next(true, refused(Code::WrongStore)), Next::TakeOver(Code::WrongStore.into()));
-        assert_eq!(next(true, Err(None)), Next::Again(Obstacle::NoAnswer, Span(0)));
+        assert_eq!(next(true, refused(Code::WrongStore)), NextStep::AdoptMovedDisk(Code::WrongStore.into()));
+        assert_eq!(next(true, Err(None)), NextStep::Retry(RetryReason::NoAnswer, Span(0)));
     }
 }

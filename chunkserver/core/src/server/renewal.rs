@@ -27,7 +27,7 @@ pub struct HeartbeatAnswer {
     /// which this store is the primary.
     pub truncated: Option<Vec<ChunkHandle>>,
     /// The position in the masters' list of truncations that this reply brings the store to.
-    pub heard: TruncationCursor,
+    pub truncation_cursor: TruncationCursor,
     /// The store's assignments in all erasure-coding jobs.
     pub jobs: Vec<JobPart>,
     /// The fences that are newer than the last one that the heartbeat acknowledged.
@@ -51,8 +51,8 @@ impl HeartbeatAnswer {
             snapshot: 0,
             next_chunk,
         };
-        let (truncated, heard) = (Some(vec![]), TruncationCursor::default());
-        HeartbeatAnswer { session, sent, renewal, truncated, heard, jobs: vec![], fences: vec![] }
+        let (truncated, truncation_cursor) = (Some(vec![]), TruncationCursor::default());
+        HeartbeatAnswer { session, sent, renewal, truncated, truncation_cursor, jobs: vec![], fences: vec![] }
     }
 }
 
@@ -65,7 +65,7 @@ pub struct Renewed {
     /// Removals that are durable now. The next heartbeat confirms them.
     pub removals: Vec<ReplicaRemoval>,
     /// The position of the last truncation received. The next heartbeat acknowledges it.
-    pub heard: TruncationCursor,
+    pub truncation_cursor: TruncationCursor,
     /// The fences that the store enforces. The next heartbeat of this lease names them.
     pub fences: EnforcedFences,
     /// Time until the next heartbeat, if that must come earlier than usual.
@@ -95,7 +95,7 @@ struct Extension {
     repairs: Vec<RepairInstruction>,
     jobs: Vec<JobPart>,
     next_chunk: ChunkHandle,
-    heard: TruncationCursor,
+    truncation_cursor: TruncationCursor,
     next_heartbeat: Option<Span>,
 }
 
@@ -158,7 +158,7 @@ impl Lease {
 
     /// Handles the masters' answer to a heartbeat.
     pub fn on_answer(&mut self, answer: HeartbeatAnswer) -> Vec<RenewalStep> {
-        let HeartbeatAnswer { session, sent, renewal, truncated, heard, jobs, fences } = answer;
+        let HeartbeatAnswer { session, sent, renewal, truncated, truncation_cursor, jobs, fences } = answer;
         // A reply proves that the store has registered for this lease.
         self.begin(session);
         if session < self.session || self.is_over || sent < self.answered {
@@ -183,7 +183,7 @@ impl Lease {
         let length = Span(Span::from_ms(session_ms).0 / 100 * (100 - DRIFT_PERCENT));
         let until = sent + length;
         self.extension =
-            Some(Box::new(Extension { until, repairs, jobs, next_chunk, heard, next_heartbeat }));
+            Some(Box::new(Extension { until, repairs, jobs, next_chunk, truncation_cursor, next_heartbeat }));
         self.snapshot = snapshot.max(self.snapshot);
         let mut steps = vec![RenewalStep::Snapshot(snapshot)];
         if truncated.as_ref().is_none_or(|chunks| !chunks.is_empty()) {
@@ -211,7 +211,7 @@ impl Lease {
         let Some(extension) = self.extension.take_if(|_| self.pending.is_empty()) else {
             return vec![];
         };
-        let Extension { until, repairs, jobs, next_chunk, heard, next_heartbeat } = *extension;
+        let Extension { until, repairs, jobs, next_chunk, truncation_cursor, next_heartbeat } = *extension;
         // A renewal never shortens a lease: while the masters still have removals to send, they do not extend
         // it, but what they granted before remains valid.
         let until = match self.held {
@@ -223,7 +223,8 @@ impl Lease {
         removals.truncate(REMOVALS_MAX);
         // `Node::on_renewed` fills in `uncommitted`.
         let fences = EnforcedFences { number: self.last_fence, uncommitted: vec![] };
-        let renewed = Renewed { session: self.session, until, removals, heard, fences, next_heartbeat };
+        let renewed =
+            Renewed { session: self.session, until, removals, truncation_cursor, fences, next_heartbeat };
         vec![RenewalStep::Copy(repairs, jobs), RenewalStep::Extend(renewed, next_chunk)]
     }
 }

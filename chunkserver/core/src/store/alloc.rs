@@ -6,17 +6,17 @@ use common::limits::{BLOCK_BYTES, PIECE_BYTES_MAX, WRITE_BYTES_MAX};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Runs of at least this many blocks have space for the largest write.
-pub(crate) const ROOMY_BLOCKS: u32 = (WRITE_BYTES_MAX / BLOCK_BYTES) as u32;
+pub(crate) const LONG_RUN_BLOCKS: u32 = (WRITE_BYTES_MAX / BLOCK_BYTES) as u32;
 /// Runs of fewer blocks have no space for a full fragment.
 pub(crate) const PIECE_BLOCKS: u32 = (PIECE_BYTES_MAX / BLOCK_BYTES) as u32;
 /// Number of blocks in a window.
-pub(crate) const WINDOW_BLOCKS: u32 = 4 * ROOMY_BLOCKS;
+pub(crate) const WINDOW_BLOCKS: u32 = 4 * LONG_RUN_BLOCKS;
 
 /// Short writes first use up short runs if more than this part (one eighth) of all blocks is in such runs.
 /// Otherwise they get consecutive space, so that data written together stays together.
-const SCATTERED_PARTS: u64 = 8;
+const SCATTERED_DIVISOR: u64 = 8;
 /// Number of runs to examine for a short write. After that it gets a part of a long run.
-const LOOKS_MAX: u32 = 64;
+const SCANNED_RUNS_MAX: u32 = 64;
 
 /// A run of blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,10 +61,10 @@ pub struct Alloc {
     /// Allocated segments without data.
     empty: BTreeSet<u32>,
     /// Segments that have given their space back to the file system.
-    hollow: BTreeSet<u32>,
+    released: BTreeSet<u32>,
     free_blocks: u64,
     /// Free blocks in runs that have space for the largest write.
-    roomy_blocks: u64,
+    long_run_blocks: u64,
     /// Free blocks in runs that are too short for a full fragment.
     short_blocks: u64,
     /// Free blocks in holes (`is_hole`).
@@ -72,9 +72,9 @@ pub struct Alloc {
     /// The windows that compaction is emptying. New data goes there only if it finds no other space.
     victims: BTreeSet<Window>,
     /// Where the last allocation ended. The next search starts there.
-    rover: (u32, u32),
+    cursor: (u32, u32),
     /// Where the next search for a short run starts.
-    short_rover: (u32, u32),
+    short_cursor: (u32, u32),
     /// Blocks to which several extents refer: the number of references beyond the first.
     shared: BTreeMap<(u32, u32), u32>,
 }
@@ -103,7 +103,8 @@ impl Alloc {
 
     /// Whether a free run is a hole: it is too short for the largest write, and data follows it. The remainder at the end of a segment does not count, since large writes would leave it again.
     pub(crate) fn is_hole(&self, run: Blocks) -> bool {
-        run.count < ROOMY_BLOCKS && u64::from(run.block + run.count) < self.segment_bytes / BLOCK_BYTES as u64
+        run.count < LONG_RUN_BLOCKS
+            && u64::from(run.block + run.count) < self.segment_bytes / BLOCK_BYTES as u64
     }
 
     /// Free bytes in holes.
@@ -135,12 +136,12 @@ impl Alloc {
 
     /// The segment to allocate next: a released one if there is any, or else a new one.
     pub fn next_segment(&self) -> u32 {
-        self.hollow.first().copied().unwrap_or(self.segments())
+        self.released.first().copied().unwrap_or(self.segments())
     }
 
     /// A segment has been allocated. It contains no data.
     pub fn add_segment(&mut self, segment: u32) {
-        if !self.hollow.remove(&segment) {
+        if !self.released.remove(&segment) {
             assert_eq!(segment, self.segments(), "segments are added in order");
             self.free.push(BTreeMap::new());
         }
@@ -158,15 +159,15 @@ impl Alloc {
     }
 
     /// Marks an empty segment as released, so that nothing is allocated in it.
-    pub fn hollow_out(&mut self, segment: u32) {
+    pub fn mark_released(&mut self, segment: u32) {
         assert!(self.is_empty(segment), "segment {segment} contains data");
         self.remove(segment, self.head_blocks());
-        self.hollow.insert(segment);
+        self.released.insert(segment);
     }
 
     /// Whether a segment exists and has not been released to the file system.
     pub fn is_present(&self, segment: u32) -> bool {
-        segment < self.segments() && !self.hollow.contains(&segment)
+        segment < self.segments() && !self.released.contains(&segment)
     }
 
     /// Number of segments, including released ones.
@@ -176,7 +177,7 @@ impl Alloc {
 
     /// Number of segments without the released ones.
     pub fn present(&self) -> u32 {
-        self.segments() - self.hollow.len() as u32
+        self.segments() - self.released.len() as u32
     }
 
     /// Free bytes in allocated segments.
@@ -186,8 +187,8 @@ impl Alloc {
 
     /// Free bytes in runs that have space for the largest write. The others, such as those at the end of each
     /// segment, may be too short.
-    pub fn roomy_bytes(&self) -> u64 {
-        self.roomy_blocks * BLOCK_BYTES as u64
+    pub fn long_run_bytes(&self) -> u64 {
+        self.long_run_blocks * BLOCK_BYTES as u64
     }
 
     /// Adds a free run.
@@ -216,8 +217,8 @@ impl Alloc {
             *blocks = sum.expect("free blocks were counted when they were added");
         };
         add(&mut self.free_blocks);
-        if count >= ROOMY_BLOCKS {
-            add(&mut self.roomy_blocks);
+        if count >= LONG_RUN_BLOCKS {
+            add(&mut self.long_run_blocks);
         }
         if count < PIECE_BLOCKS {
             add(&mut self.short_blocks);
@@ -234,13 +235,13 @@ impl Alloc {
     }
 
     /// Allocates `count` consecutive blocks, right behind the last allocation if possible. Short writes use
-    /// short runs instead if there are many of them, or if `is_last` says that no more segments can be
+    /// short runs instead if there are many of them, or if `is_full` says that no more segments can be
     /// allocated.
-    pub fn take(&mut self, count: u32, is_last: bool) -> Option<Blocks> {
-        let mut found = self.take_outside_victims(count, is_last);
+    pub fn take(&mut self, count: u32, is_full: bool) -> Option<Blocks> {
+        let mut found = self.take_outside_victims(count, is_full);
         if found.is_none() && self.has_victims() {
             let victims = std::mem::take(&mut self.victims);
-            found = self.take_outside_victims(count, is_last);
+            found = self.take_outside_victims(count, is_full);
             self.victims = victims;
         }
         found
@@ -248,18 +249,18 @@ impl Alloc {
 
     /// Whether `count` blocks do not fit behind the last allocation, and would leave a hole there that fragments can fill.
     pub(crate) fn would_leave_hole(&self, count: u32) -> bool {
-        let (segment, block) = self.rover;
+        let (segment, block) = self.cursor;
         let rest = self.free.get(segment as usize).and_then(|runs| runs.get(&block));
         rest.is_some_and(|&rest| {
             (PIECE_BLOCKS..count).contains(&rest) && self.is_hole(Blocks { segment, block, count: rest })
         })
     }
 
-    fn take_outside_victims(&mut self, count: u32, is_last: bool) -> Option<Blocks> {
-        let (short, there_are) = match is_last {
+    fn take_outside_victims(&mut self, count: u32, is_full: bool) -> Option<Blocks> {
+        let (short, there_are) = match is_full {
             // The store is full, so keep the runs that can hold a whole fragment for large writes.
             true => (PIECE_BLOCKS, self.short_blocks >= u64::from(count)),
-            false => (ROOMY_BLOCKS, self.is_scattered()),
+            false => (LONG_RUN_BLOCKS, self.is_scattered()),
         };
         if count < short
             && there_are
@@ -268,7 +269,7 @@ impl Alloc {
             return Some(at);
         }
         let n = self.free.len() as u32;
-        let (segment, block) = self.rover;
+        let (segment, block) = self.cursor;
         for step in 0..=n {
             let seg = if n == 0 {
                 return None;
@@ -286,7 +287,7 @@ impl Alloc {
     }
 
     /// Allocates exactly these blocks. Returns false if some of them are in use.
-    pub fn take_exactly(&mut self, at: Blocks) -> bool {
+    pub fn allocate_at(&mut self, at: Blocks) -> bool {
         let Some(free) = self.free.get(at.segment as usize) else {
             return false;
         };
@@ -309,22 +310,22 @@ impl Alloc {
 
     fn carve(&mut self, segment: u32, block: u32, count: u32) -> Blocks {
         let at = Blocks { segment, block, count };
-        assert!(self.take_exactly(at), "a free run was found there");
-        self.rover = (segment, block + count);
+        assert!(self.allocate_at(at), "a free run was found there");
+        self.cursor = (segment, block + count);
         at
     }
 
     fn is_scattered(&self) -> bool {
         let all = self.present() as u64 * (self.segment_bytes / BLOCK_BYTES as u64);
-        (self.free_blocks - self.roomy_blocks) * SCATTERED_PARTS > all
+        (self.free_blocks - self.long_run_blocks) * SCATTERED_DIVISOR > all
     }
 
     /// Allocates blocks in a run of fewer than `short` blocks. It continues where the last search ended and
     /// examines few runs, since there may be millions that are too short.
     fn take_short(&mut self, count: u32, short: u32) -> Option<Blocks> {
-        let (mut segment, mut from) = self.short_rover;
+        let (mut segment, mut from) = self.short_cursor;
         let mut found = None;
-        let mut left = LOOKS_MAX;
+        let mut left = SCANNED_RUNS_MAX;
         while left > 0 && found.is_none() {
             left -= 1;
             match self.free[segment as usize].range(from..).next().map(|(b, c)| (*b, *c)) {
@@ -340,9 +341,9 @@ impl Alloc {
                 None => (segment, from) = ((segment + 1) % self.segments(), 0),
             }
         }
-        self.short_rover = (segment, from);
+        self.short_cursor = (segment, from);
         let at = found?;
-        assert!(self.take_exactly(at), "a free run was found there");
+        assert!(self.allocate_at(at), "a free run was found there");
         Some(at)
     }
 
@@ -357,10 +358,10 @@ impl Alloc {
     }
 
     /// Allocates the free blocks within `at`, and returns them.
-    pub fn take_rest(&mut self, at: Blocks) -> Vec<Blocks> {
+    pub fn allocate_free_within(&mut self, at: Blocks) -> Vec<Blocks> {
         let rest: Vec<Blocks> = self.free_within(at).collect();
         for blocks in &rest {
-            assert!(self.take_exactly(*blocks), "it is free");
+            assert!(self.allocate_at(*blocks), "it is free");
         }
         rest
     }
@@ -376,7 +377,7 @@ impl Alloc {
     }
 
     /// Removes a reference from each of these blocks, and frees those without another one.
-    pub fn give(&mut self, at: Blocks) {
+    pub fn free(&mut self, at: Blocks) {
         let mut from = at.block;
         let end = at.block + at.count;
         for block in at.block..end {
@@ -388,15 +389,15 @@ impl Alloc {
                 if *more == 0 {
                     self.shared.remove(&(at.segment, block));
                 }
-                self.give_run(at.segment, from, block);
+                self.free_run(at.segment, from, block);
                 from = block + 1;
             }
         }
-        self.give_run(at.segment, from, end);
+        self.free_run(at.segment, from, end);
     }
 
     /// Frees the blocks from `from` up to `end`, and joins them with the free runs around them.
-    fn give_run(&mut self, segment: u32, mut from: u32, mut end: u32) {
+    fn free_run(&mut self, segment: u32, mut from: u32, mut end: u32) {
         if from == end {
             return;
         }
@@ -431,8 +432,8 @@ mod tests {
         let a = alloc.take(10, false).unwrap();
         let b = alloc.take(5, false).unwrap();
         assert_eq!(b.block, a.block + 10, "allocations follow one another");
-        alloc.give(a);
-        alloc.give(b);
+        alloc.free(a);
+        alloc.free(b);
         assert_eq!(alloc.free_bytes(), all);
         assert_eq!(alloc.used_bytes(), 0);
         assert!(alloc.take((all / 4096) as u32, false).is_some());
@@ -440,23 +441,23 @@ mod tests {
     }
 
     proptest::proptest! {
-        /// The counters match the free runs, and while `roomy_bytes` is not 0, the largest write finds space.
+        /// The counters match the free runs, and while `long_run_bytes` is not 0, the largest write finds space.
         #[test]
         fn the_counters_match_the_free_runs(ops in proptest::collection::vec((0u32..300, 1u32..300), 1..200)) {
             let mut alloc = alloc();
             let mut held = vec![];
             for (which, count) in ops {
                 match held.len() > which as usize && which % 3 == 0 {
-                    true => alloc.give(held.swap_remove(which as usize)),
-                    false => held.extend(alloc.take(count.min(ROOMY_BLOCKS), which % 2 == 0)),
+                    true => alloc.free(held.swap_remove(which as usize)),
+                    false => held.extend(alloc.take(count.min(LONG_RUN_BLOCKS), which % 2 == 0)),
                 }
                 let runs = || alloc.free.iter().flat_map(|runs| runs.values());
                 let sum = |least: u32| runs().filter(|c| **c >= least).map(|c| u64::from(*c)).sum::<u64>();
-                assert_eq!((alloc.free_blocks, alloc.roomy_blocks), (sum(1), sum(ROOMY_BLOCKS)));
+                assert_eq!((alloc.free_blocks, alloc.long_run_blocks), (sum(1), sum(LONG_RUN_BLOCKS)));
                 assert_eq!(alloc.short_blocks, sum(1) - sum(PIECE_BLOCKS));
                 let holes = alloc.free_within(alloc.data_of(0)).filter(|run| alloc.is_hole(*run));
                 assert_eq!(alloc.hole_blocks, holes.map(|run| u64::from(run.count)).sum::<u64>());
-                assert!(alloc.roomy_bytes() == 0 || alloc.clone().take(ROOMY_BLOCKS, which % 2 == 0).is_some());
+                assert!(alloc.long_run_bytes() == 0 || alloc.clone().take(LONG_RUN_BLOCKS, which % 2 == 0).is_some());
             }
         }
     }
@@ -467,12 +468,12 @@ mod tests {
         alloc.add_segment(1);
         let (all, a) = (alloc.free_bytes(), alloc.take(10, false).unwrap());
         assert_eq!((alloc.next_segment(), alloc.last_empty()), (2, Some(1)));
-        alloc.hollow_out(1);
+        alloc.mark_released(1);
         assert_eq!((alloc.next_segment(), alloc.last_empty(), alloc.present()), (1, None, 1));
         assert_eq!((alloc.used_bytes(), alloc.free_bytes()), (10 * 4096, all / 2 - 10 * 4096));
         assert_eq!(alloc.take((all / 2 / 4096) as u32, false), None);
         alloc.add_segment(1);
-        alloc.give(a);
+        alloc.free(a);
         assert_eq!((alloc.free_bytes(), alloc.segments(), alloc.last_empty()), (all, 2, Some(1)));
     }
 
@@ -482,9 +483,9 @@ mod tests {
         let all = alloc.free_bytes();
         let a = alloc.take(1, false).unwrap();
         alloc.share(a.segment, a.block);
-        alloc.give(a);
+        alloc.free(a);
         assert!(alloc.free_bytes() < all);
-        alloc.give(a);
+        alloc.free(a);
         assert_eq!(alloc.free_bytes(), all);
     }
 
@@ -493,7 +494,7 @@ mod tests {
     fn a_double_free_is_a_bug() {
         let mut alloc = alloc();
         let a = alloc.take(1, false).unwrap();
-        alloc.give(a);
-        alloc.give(a);
+        alloc.free(a);
+        alloc.free(a);
     }
 }

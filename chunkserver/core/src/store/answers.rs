@@ -33,7 +33,7 @@ impl ChunkState {
     }
 
     /// Whether the answer to a new write can be kept for as long as its client may retry.
-    pub(crate) fn can_remember(&self, request: RequestId, lowest: u64) -> bool {
+    pub(crate) fn can_cache_reply(&self, request: RequestId, lowest: u64) -> bool {
         if self.count() + self.tail.len() < CHUNK_ANSWERS_KEPT {
             return true;
         }
@@ -44,7 +44,7 @@ impl ChunkState {
     }
 
     /// Adds the answer to a write that was committed.
-    pub(crate) fn remember(&mut self, op: &WriteOp) {
+    pub(crate) fn cache_reply(&mut self, op: &WriteOp) {
         let RequestId { client, seq } = op.request;
         let at = self.answers.partition_point(|a| a.client < client);
         if self.answers.get(at).is_none_or(|a| a.client != client) {

@@ -16,23 +16,23 @@ use std::collections::BTreeMap;
 
 /// After at least this many blocks of changes, and at least as many as the full checkpoint has, the next one
 /// is full again. So large files are at most twice as long as necessary.
-const CHANGES_BLOCKS: u32 = 8;
+const INCREMENTAL_BLOCKS_MIN: u32 = 8;
 
 /// The length and last checkpoint of a checkpoint file that this process has written.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Written {
+pub(crate) struct CheckpointFile {
     /// Sequence number of the last checkpoint in the file.
     pub sequence: u64,
     /// Blocks of the full checkpoint, and of the whole file.
-    whole: u32,
+    full_blocks: u32,
     blocks: u32,
 }
 
-impl Written {
+impl CheckpointFile {
     /// The state of the file after a checkpoint that ends at block `blocks`. `before` is `None` for a full
     /// checkpoint.
-    pub fn after(before: Option<Written>, sequence: u64, blocks: u32) -> Written {
-        Written { sequence, whole: before.map_or(blocks, |b| b.whole), blocks }
+    pub fn after(before: Option<CheckpointFile>, sequence: u64, blocks: u32) -> CheckpointFile {
+        CheckpointFile { sequence, full_blocks: before.map_or(blocks, |b| b.full_blocks), blocks }
     }
 
     /// The block at which the next checkpoint begins.
@@ -41,8 +41,8 @@ impl Written {
     }
 
     /// Whether the next checkpoint must be a full one.
-    pub fn is_long(&self) -> bool {
-        self.blocks - self.whole >= self.whole.max(CHANGES_BLOCKS)
+    pub fn needs_rewrite(&self) -> bool {
+        self.blocks - self.full_blocks >= self.full_blocks.max(INCREMENTAL_BLOCKS_MIN)
     }
 }
 
@@ -66,11 +66,11 @@ pub fn checkpoint_block(sequence: u64, index: u32, last: bool, entries: &[Vec<u8
 }
 
 /// The content of a checkpoint file.
-pub(super) struct Loaded {
+pub(super) struct LoadedCheckpoint {
     /// Sequence number of the last checkpoint in the file.
     pub sequence: u64,
     /// Incarnation of the store that wrote the checkpoint, or 0 if it is not recorded.
-    by: u64,
+    incarnation: u64,
     /// Whether the last checkpoint in the file is full, not incremental.
     pub is_full: bool,
     /// Log position at which replay starts.
@@ -82,34 +82,35 @@ pub(super) struct Loaded {
     pub horizon: ChunkHandle,
     pub pages: PageVersions,
     /// The chunk to which the next extents and uncommitted writes belong.
-    of: ChunkHandle,
+    current_chunk: ChunkHandle,
 }
 
-impl Loaded {
+impl LoadedCheckpoint {
     /// Applies an entry. Returns false if it is not allowed here.
     fn apply(&mut self, entry: CheckpointEntry) -> bool {
-        let of = self.of;
+        let current_chunk = self.current_chunk;
         match entry {
             CheckpointEntry::Chunk(dump) => {
-                self.of = dump.config.handle;
-                self.chunks.insert(self.of, ChunkState::restore(dump));
+                self.current_chunk = dump.config.handle;
+                self.chunks.insert(self.current_chunk, ChunkState::restore(dump));
                 true
             }
             CheckpointEntry::Extents(list) => {
-                self.chunks.get_mut(&of).is_some_and(|chunk| chunk.extents.restore(list))
+                self.chunks.get_mut(&current_chunk).is_some_and(|chunk| chunk.extents.restore(list))
             }
             CheckpointEntry::Tail(op, place) => {
-                self.chunks.get_mut(&of).is_some_and(|chunk| chunk.restore_tail(op, place))
+                self.chunks.get_mut(&current_chunk).is_some_and(|chunk| chunk.restore_tail(op, place))
             }
-            CheckpointEntry::Label(label) => {
-                self.chunks.get_mut(&of).is_some_and(|chunk| chunk.label.replace(Box::new(label)).is_none())
-            }
+            CheckpointEntry::Label(label) => self
+                .chunks
+                .get_mut(&current_chunk)
+                .is_some_and(|chunk| chunk.label.replace(Box::new(label)).is_none()),
             CheckpointEntry::Gone(handle) => {
                 self.chunks.remove(&handle);
                 true
             }
-            CheckpointEntry::Tombstones(floors) => {
-                self.tombstones.extend(floors);
+            CheckpointEntry::Tombstones(tombstones) => {
+                self.tombstones.extend(tombstones);
                 true
             }
             CheckpointEntry::Horizon(horizon) => {
@@ -129,16 +130,16 @@ struct Block {
 }
 
 /// The head of a checkpoint.
-struct Begin {
+struct CheckpointStart {
     position: u64,
     segments: u32,
-    by: u64,
+    incarnation: u64,
     since: Option<u64>,
 }
 
 impl Block {
     /// If a checkpoint begins with this block: its head, and the other entries of the block.
-    fn begin(self, tag: u64) -> Result<Option<(Begin, Vec<CheckpointEntry>)>, RecoverError> {
+    fn begin(self, tag: u64) -> Result<Option<(CheckpointStart, Vec<CheckpointEntry>)>, RecoverError> {
         let mut entries = self.entries.into_iter().peekable();
         let Some(CheckpointEntry::Head { position, store_tag, segments, .. }) = entries.next() else {
             return Ok(None);
@@ -147,29 +148,29 @@ impl Block {
             return Err(RecoverError::OtherStore);
         }
         let written = entries.next_if(|entry| matches!(entry, CheckpointEntry::Written { .. }));
-        let (by, since) = match written {
-            Some(CheckpointEntry::Written { by, since }) => (by, since),
+        let (incarnation, since) = match written {
+            Some(CheckpointEntry::Written { incarnation, since }) => (incarnation, since),
             _ => (0, None),
         };
-        Ok(Some((Begin { position, segments, by, since }, entries.collect())))
+        Ok(Some((CheckpointStart { position, segments, incarnation, since }, entries.collect())))
     }
 }
 
 impl Reader<'_, '_> {
     /// The last complete checkpoint in a file, if there is one.
-    pub(super) fn checkpoint(&mut self, slot: u32) -> Result<Option<Loaded>, RecoverError> {
+    pub(super) fn checkpoint(&mut self, slot: u32) -> Result<Option<LoadedCheckpoint>, RecoverError> {
         match self.checkpoints(slot, u32::MAX)? {
             Ok(loaded) => Ok(Some(loaded)),
             Err(0) => Ok(None),
             // The last checkpoint is incomplete. Use the complete ones before it.
-            Err(whole) => Ok(self.checkpoints(slot, whole)?.ok()),
+            Err(full_blocks) => Ok(self.checkpoints(slot, full_blocks)?.ok()),
         }
     }
 
     /// Reads the first checkpoints of a file, at most `most`. If one is incomplete, returns the number of
     /// complete ones before it instead.
-    fn checkpoints(&mut self, slot: u32, most: u32) -> Result<Result<Loaded, u32>, RecoverError> {
-        let mut loaded: Option<Loaded> = None;
+    fn checkpoints(&mut self, slot: u32, most: u32) -> Result<Result<LoadedCheckpoint, u32>, RecoverError> {
+        let mut loaded: Option<LoadedCheckpoint> = None;
         let mut index = 0;
         for count in 0..most {
             let Some(mut first) = self.block(slot, index)? else {
@@ -179,27 +180,38 @@ impl Reader<'_, '_> {
             let Some((begin, mut entries)) = first.begin(self.config.tag)? else {
                 return Ok(loaded.ok_or(0));
             };
-            let (Begin { position, segments, by, since }, sequence) = (begin, head.sequence);
+            let (CheckpointStart { position, segments, incarnation, since }, sequence) =
+                (begin, head.sequence);
             let next = match (loaded.take(), since) {
                 (None, None) => {
-                    let (chunks, floors) = (BTreeMap::new(), BTreeMap::new());
-                    let (horizon, of) = (ChunkHandle(0), ChunkHandle::HOLE);
-                    Loaded {
+                    let (chunks, tombstones) = (BTreeMap::new(), BTreeMap::new());
+                    let (horizon, current_chunk) = (ChunkHandle(0), ChunkHandle::HOLE);
+                    LoadedCheckpoint {
                         sequence,
-                        by,
+                        incarnation,
                         is_full: true,
                         position,
                         segments,
                         chunks,
-                        tombstones: floors,
+                        tombstones,
                         horizon,
                         pages: PageVersions::default(),
-                        of,
+                        current_chunk,
                     }
                 }
-                (Some(before), Some(since)) if since == before.sequence && by == before.by => {
-                    let (floors, of) = (BTreeMap::new(), ChunkHandle::HOLE);
-                    Loaded { sequence, is_full: false, position, segments, tombstones: floors, of, ..before }
+                (Some(before), Some(since))
+                    if since == before.sequence && incarnation == before.incarnation =>
+                {
+                    let (tombstones, current_chunk) = (BTreeMap::new(), ChunkHandle::HOLE);
+                    LoadedCheckpoint {
+                        sequence,
+                        is_full: false,
+                        position,
+                        segments,
+                        tombstones,
+                        current_chunk,
+                        ..before
+                    }
                 }
                 // The file was rewritten from its start. What follows is left over from before.
                 (before, _) => return Ok(before.ok_or(0)),

@@ -13,7 +13,7 @@ pub type PageKey = (u32, u32);
 
 /// Checksums that are newer than their page on disk.
 #[derive(Clone)]
-struct Dirty {
+struct DirtyPage {
     crcs: Vec<u32>,
     known: Vec<bool>,
     /// Version of the page on disk that contains these checksums, once a checkpoint has written it.
@@ -21,7 +21,7 @@ struct Dirty {
 }
 
 /// Omits the slots without a new checksum.
-impl std::fmt::Debug for Dirty {
+impl std::fmt::Debug for DirtyPage {
     fn fmt(&self, f: &mut std::fmt::Formatter) -> std::fmt::Result {
         write!(f, "written {} ", self.written)?;
         f.debug_map().entries(self.crcs.iter().enumerate().filter(|(slot, _)| self.known[*slot])).finish()
@@ -32,11 +32,11 @@ impl std::fmt::Debug for Dirty {
 #[derive(Clone, Debug, Default)]
 pub struct CrcTable {
     /// Checksums set since the last checkpoint began.
-    fresh: BTreeMap<PageKey, Dirty>,
+    fresh: BTreeMap<PageKey, DirtyPage>,
     /// Checksums that the checkpoint in progress is writing.
-    frozen: BTreeMap<PageKey, Dirty>,
+    frozen: BTreeMap<PageKey, DirtyPage>,
     cache: BTreeMap<PageKey, (Page, u64)>,
-    by_use: BTreeSet<(u64, PageKey)>,
+    lru: BTreeSet<(u64, PageKey)>,
     tick: u64,
     pub(crate) versions: PageVersions,
 }
@@ -52,7 +52,7 @@ impl CrcTable {
     pub fn set(&mut self, segment: u32, block: u32, crcs: &[u32]) {
         for (i, crc) in crcs.iter().enumerate() {
             let (key, slot) = page_of(segment, block + i as u32);
-            let dirty = self.fresh.entry(key).or_insert_with(|| Dirty {
+            let dirty = self.fresh.entry(key).or_insert_with(|| DirtyPage {
                 crcs: vec![0; PAGE_CRCS],
                 known: vec![false; PAGE_CRCS],
                 written: 0,
@@ -77,21 +77,21 @@ impl CrcTable {
     fn touch(&mut self, key: PageKey) {
         if let Some((_, used)) = self.cache.get_mut(&key) {
             self.tick += 1;
-            self.by_use.remove(&(*used, key));
-            self.by_use.insert((self.tick, key));
+            self.lru.remove(&(*used, key));
+            self.lru.insert((self.tick, key));
             *used = self.tick;
         }
     }
 
     /// Adds a page to the cache after it was read or written.
-    pub fn loaded(&mut self, key: PageKey, page: Page) {
+    pub fn cache_page(&mut self, key: PageKey, page: Page) {
         self.tick += 1;
         if let Some((_, used)) = self.cache.insert(key, (page, self.tick)) {
-            self.by_use.remove(&(used, key));
+            self.lru.remove(&(used, key));
         }
-        self.by_use.insert((self.tick, key));
+        self.lru.insert((self.tick, key));
         while self.cache.len() > CACHED_PAGES_MAX {
-            let (_, oldest) = self.by_use.pop_first().expect("each cached page is in `by_use`");
+            let (_, oldest) = self.lru.pop_first().expect("each cached page is in `by_use`");
             self.cache.remove(&oldest);
         }
     }
@@ -131,7 +131,7 @@ impl CrcTable {
             let old = |(page, _): &(Page, u64)| page.version < dirty.written;
             if self.cache.get(key).is_some_and(old) {
                 let (_, used) = self.cache.remove(key).expect("just seen");
-                self.by_use.remove(&(used, *key));
+                self.lru.remove(&(used, *key));
             }
         }
         thawed.into_keys().collect()
@@ -147,6 +147,6 @@ impl CrcTable {
         self.versions.forget(segment);
         self.fresh.retain(|(of, _), _| *of != segment);
         self.cache.retain(|(of, _), _| *of != segment);
-        self.by_use.retain(|(_, (of, _))| *of != segment);
+        self.lru.retain(|(_, (of, _))| *of != segment);
     }
 }

@@ -438,7 +438,7 @@ pub enum CheckpointEntry {
     /// The second entry: who wrote the checkpoint, and whether it is a full one.
     Written {
         /// Incarnation of the store. Changes apply only to a checkpoint of the same incarnation.
-        by: u64,
+        incarnation: u64,
         /// If present, this checkpoint contains only what changed since the one with this sequence number,
         /// which precedes it in the file. Tombstones are always complete.
         since: Option<u64>,

@@ -166,7 +166,7 @@ impl PartialEq for Extents {
 
 impl Eq for Extents {}
 
-fn inline_among(extents: &[Extent]) -> usize {
+fn count_inline(extents: &[Extent]) -> usize {
     extents.iter().filter(|e| matches!(e.location, Location::Memory(_))).count()
 }
 
@@ -183,7 +183,7 @@ impl Extents {
             if !sound || self.leaves.last().is_some_and(|leaf| end_of(leaf) > extent.offset) {
                 return false;
             }
-            self.inline += inline_among(std::slice::from_ref(&extent));
+            self.inline += count_inline(std::slice::from_ref(&extent));
             match self.leaves.last_mut().filter(|leaf| leaf.len() < LEAF_MAX) {
                 Some(leaf) => leaf.push(extent),
                 None => self.leaves.push(vec![extent]),
@@ -227,7 +227,7 @@ impl Extents {
 
     /// The first range at or after `from` that was written after the write `since`: its start and end. It has
     /// at most `max` bytes.
-    pub fn changed(&self, from: u32, since: Serial, max: u32) -> Option<(u32, u32)> {
+    pub fn next_changed_range(&self, from: u32, since: Serial, max: u32) -> Option<(u32, u32)> {
         let mut found: Option<(u32, u32)> = None;
         for extent in self.iter_from(from) {
             let changed = extent.last.1 > since;
@@ -251,13 +251,13 @@ impl Extents {
 
     /// Where the extents would end after `trim(length)`, or `None` if no data reaches `length`. If `length`
     /// falls into a hole, one byte after the hole is kept, to distinguish the hole from trimmed data.
-    pub fn end_for(&self, length: u32) -> Option<u32> {
+    pub fn end_after_trim(&self, length: u32) -> Option<u32> {
         Some(length.max(self.iter_from(length.checked_sub(1)?).next()?.offset + 1))
     }
 
     /// Removes the data beyond `length`, and returns its blocks.
     pub fn trim(&mut self, length: u32) -> Vec<Blocks> {
-        let Some(end) = self.end_for(length) else { return vec![] };
+        let Some(end) = self.end_after_trim(length) else { return vec![] };
         let first = self.leaves.partition_point(|leaf| end_of(leaf) < end);
         let (mut kept, mut freed) = (vec![], Freed::default());
         for old in self.leaves.drain(first..).flatten() {
@@ -265,11 +265,11 @@ impl Extents {
                 true => Some(old.clone()),
                 false => (old.offset < end).then(|| old.head(end - old.offset)),
             };
-            account(&old, head.as_ref(), None, &mut freed);
+            collect_freed(&old, head.as_ref(), None, &mut freed);
             kept.extend(head);
         }
         self.leaves.push(kept);
-        self.inline = self.leaves.iter().map(|leaf| inline_among(leaf)).sum();
+        self.inline = self.leaves.iter().map(|leaf| count_inline(leaf)).sum();
         freed.free
     }
 
@@ -313,9 +313,9 @@ impl Extents {
             [leaf] => std::mem::take(leaf),
             several => several.concat(),
         };
-        self.inline -= inline_among(&leaf);
-        put_among(&mut leaf, new, freed);
-        self.inline += inline_among(&leaf);
+        self.inline -= count_inline(&leaf);
+        insert_into_leaf(&mut leaf, new, freed);
+        self.inline += count_inline(&leaf);
         if leaf.len() <= LEAF_MAX {
             if self.leaves.is_empty() {
                 // Most chunks have only one leaf.
@@ -329,14 +329,14 @@ impl Extents {
     }
 }
 
-fn put_among(extents: &mut Vec<Extent>, new: Extent, freed: &mut Freed) {
+fn insert_into_leaf(extents: &mut Vec<Extent>, new: Extent, freed: &mut Freed) {
     let first = extents.partition_point(|e| e.end() <= new.offset);
     let last = first + extents[first..].iter().take_while(|e| e.offset < new.end()).count();
     let mut parts = vec![];
     for old in &extents[first..last] {
         let left = (old.offset < new.offset).then(|| old.head(new.offset - old.offset));
         let right = (old.end() > new.end()).then(|| old.rest(new.end() - old.offset));
-        account(old, left.as_ref(), right.as_ref(), freed);
+        collect_freed(old, left.as_ref(), right.as_ref(), freed);
         parts.extend(left);
         parts.extend(right);
     }
@@ -363,7 +363,7 @@ fn merge_around(extents: &mut Vec<Extent>, from: usize, mut to: usize) {
 }
 
 /// Notes which blocks of `old` are free after a split, and which block both halves share.
-fn account(old: &Extent, left: Option<&Extent>, right: Option<&Extent>, freed: &mut Freed) {
+fn collect_freed(old: &Extent, left: Option<&Extent>, right: Option<&Extent>, freed: &mut Freed) {
     let Some(all) = old.blocks() else { return };
     let end_of = |b: Blocks| b.block + b.count;
     let from = left.and_then(|e| e.blocks()).map_or(all.block, end_of);

@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 /// Maximum bytes of records that wait for the disk. Above it, the store's primaries refuse new writes.
 const QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// A lazy record is written with the next batch, or alone after this many milliseconds.
-const LATER_MS: u64 = 20;
+const LAZY_FLUSH_MS: u64 = 20;
 
 #[derive(Clone, Debug)]
 struct Queued<T> {
@@ -20,7 +20,7 @@ struct Queued<T> {
     has_extents: bool,
     ticket: T,
     /// The deadline for writing a lazy record. `None` if the record is urgent.
-    later: Option<Time>,
+    lazy_until: Option<Time>,
 }
 
 /// The log of a store. It returns a `T` for each record that becomes durable.
@@ -41,7 +41,7 @@ pub struct Log<T> {
     /// Number of queued records that must be written at once.
     urgent: usize,
     /// Tickets of the batch that is being written, and whether it has an urgent record.
-    flight: Option<(Vec<T>, bool)>,
+    in_flight: Option<(Vec<T>, bool)>,
     /// The end of the last durable batch with an urgent record, or that recovery has found.
     acknowledged: u64,
     /// Numbers of records in the batches so far.
@@ -72,7 +72,7 @@ impl<T> Log<T> {
         head: u64,
     ) -> Log<T> {
         assert!(tail <= head);
-        let (queue, queue_bytes, queued, urgent, flight) = (VecDeque::new(), 0, 0, 0, None);
+        let (queue, queue_bytes, queued, urgent, in_flight) = (VecDeque::new(), 0, 0, 0, None);
         Log {
             segment_bytes,
             segments,
@@ -84,7 +84,7 @@ impl<T> Log<T> {
             queue_bytes,
             queued,
             urgent,
-            flight,
+            in_flight,
             acknowledged: head,
             batches: Histogram::default(),
         }
@@ -96,18 +96,18 @@ impl<T> Log<T> {
         self.enqueue(record, ticket, None);
     }
 
-    /// Queues a record that nobody waits for. It is written with the next urgent one, or after `LATER_MS`.
+    /// Queues a record that nobody waits for. It is written with the next urgent one, or after `LAZY_FLUSH_MS`.
     pub fn push_later(&mut self, record: &Record, ticket: T, now: Time) {
-        self.enqueue(record, ticket, Some(now + Span::from_ms(LATER_MS)));
+        self.enqueue(record, ticket, Some(now + Span::from_ms(LAZY_FLUSH_MS)));
     }
 
-    fn enqueue(&mut self, record: &Record, ticket: T, later: Option<Time>) {
+    fn enqueue(&mut self, record: &Record, ticket: T, lazy_until: Option<Time>) {
         let has_extents = !record.runs().is_empty();
         let record = common::wire::to_vec(record);
         assert!(record.len() + 4 + BATCH_HEADER_BYTES <= self.batch_bytes_max(), "record too long");
         self.queue_bytes += record.len();
         self.queued += 1;
-        self.queue.push_back(Queued { record, has_extents, ticket, later });
+        self.queue.push_back(Queued { record, has_extents, ticket, lazy_until });
     }
 
     /// Maximum size of a batch in bytes. A batch lies in one segment.
@@ -144,7 +144,7 @@ impl<T> Log<T> {
     /// do not keep up. The other half of the ring is for records that primaries on other stores have
     /// admitted. If the ring were full, those primaries would have to wait for a checkpoint, and would take
     /// this store for dead.
-    pub fn admits_no_more(&self) -> bool {
+    pub fn is_backlogged(&self) -> bool {
         self.queue_bytes > QUEUE_BYTES_MAX || self.used() > self.capacity() / 2
     }
 
@@ -160,8 +160,8 @@ impl<T> Log<T> {
     }
 
     /// Tickets of the batch that is being written.
-    pub fn under_way(&self) -> &[T] {
-        self.flight.as_ref().map_or(&[], |(tickets, _)| tickets)
+    pub fn in_flight_tickets(&self) -> &[T] {
+        self.in_flight.as_ref().map_or(&[], |(tickets, _)| tickets)
     }
 
     /// Tickets of the records that are in no batch yet.
@@ -171,15 +171,15 @@ impl<T> Log<T> {
 
     /// Whether no record is queued or being written.
     pub fn is_idle(&self) -> bool {
-        self.flight.is_none() && self.queue.is_empty()
+        self.in_flight.is_none() && self.queue.is_empty()
     }
 
     /// When the next batch is due, if only records that nobody waits for are queued and no batch is being
     /// written. With a full ring this can be in the past: the end of the checkpoint then leads to the next
     /// batch.
     fn due(&self) -> Option<Time> {
-        let idle = self.flight.is_none() && self.urgent == 0;
-        self.queue.front().filter(|_| idle)?.later
+        let idle = self.in_flight.is_none() && self.urgent == 0;
+        self.queue.front().filter(|_| idle)?.lazy_until
     }
 
     /// When to call `next_batch` if its next batch is not due yet.
@@ -189,7 +189,7 @@ impl<T> Log<T> {
 
     /// The next batch, if none is being written, one is due, and the ring has space.
     pub fn next_batch(&mut self, now: Time) -> Option<BatchWrite> {
-        if self.flight.is_some() || self.queue.is_empty() || self.due().is_some_and(|due| now < due) {
+        if self.in_flight.is_some() || self.queue.is_empty() || self.due().is_some_and(|due| now < due) {
             return None;
         }
         let (mut body_len, most) = (0, self.batch_bytes_max());
@@ -216,7 +216,7 @@ impl<T> Log<T> {
             // again, so no data is copied before this check.
             return None;
         }
-        let urgent = next().filter(|q| q.later.is_none()).count();
+        let urgent = next().filter(|q| q.lazy_until.is_none()).count();
         self.urgent -= urgent;
         let (records, tickets): (Vec<_>, Vec<_>) =
             self.queue.drain(..count).map(|q| (q.record, q.ticket)).unzip();
@@ -232,7 +232,7 @@ impl<T> Log<T> {
         let header = BatchHeader { position, body_crc: crc32c(body), ..header };
         self.head = position + len;
         self.batches.add_size(tickets.len() as u64);
-        self.flight = Some((tickets, urgent > 0));
+        self.in_flight = Some((tickets, urgent > 0));
         data[skip..body_at].copy_from_slice(&header.encode());
         data.resize(skip + len as usize, 0);
         let (file, offset) = locate(position, self.segment_bytes, self.segments);
@@ -246,7 +246,7 @@ impl<T> Log<T> {
 
     /// The current batch is durable. Returns its tickets.
     pub fn durable(&mut self) -> Vec<T> {
-        let (tickets, is_awaited) = self.flight.take().expect("a batch is being written");
+        let (tickets, is_awaited) = self.in_flight.take().expect("a batch is being written");
         if is_awaited {
             self.acknowledged = self.head;
         }
@@ -269,13 +269,13 @@ mod tests {
     fn a_full_ring_keeps_queued_records() {
         let segment = LOG_BATCH_BYTES_MAX as u64;
         let mut log = Log::new(segment, 2, 7, 1, 0, 0);
-        let mut told = vec![];
+        let mut durable = vec![];
         let mut pushed = 0;
         while log.used() + 4096 <= log.capacity() {
             log.push(&Record::Committed { handle: ChunkHandle(1), serial: Serial(pushed) }, pushed);
             pushed += 1;
             assert!(log.next_batch(Time(0)).is_some());
-            told.extend(log.durable());
+            durable.extend(log.durable());
         }
         log.push_later(
             &Record::Committed { handle: ChunkHandle(1), serial: Serial(pushed) },
@@ -283,7 +283,7 @@ mod tests {
             Time(0),
         );
         pushed += 1;
-        let late = Time(0) + Span::from_ms(LATER_MS);
+        let late = Time(0) + Span::from_ms(LAZY_FLUSH_MS);
         assert!(log.next_due(Time(0)) == Some(late) && log.next_batch(late).is_none(), "the ring is full");
         assert_eq!(log.next_due(late), None, "no timer is needed until the ring has space");
         for n in pushed..pushed + 100 {
@@ -296,8 +296,8 @@ mod tests {
         }
         log.truncate(segment);
         assert!(log.next_batch(Time(0)).is_some());
-        told.extend(log.durable());
-        assert_eq!((told, log.queue_bytes), ((0..pushed + 100).collect(), 0));
+        durable.extend(log.durable());
+        assert_eq!((durable, log.queue_bytes), ((0..pushed + 100).collect(), 0));
     }
 
     /// A record that nobody waits for is written with the next urgent one, in order, or alone when it is due.
@@ -307,8 +307,8 @@ mod tests {
         let record = |n| Record::Committed { handle: ChunkHandle(1), serial: Serial(n) };
         let at = |ms| Time(0) + Span::from_ms(ms);
         log.push_later(&record(1), 1, at(0));
-        assert!(log.next_batch(at(LATER_MS - 1)).is_none());
-        assert_eq!(log.due(), Some(at(LATER_MS)));
+        assert!(log.next_batch(at(LAZY_FLUSH_MS - 1)).is_none());
+        assert_eq!(log.due(), Some(at(LAZY_FLUSH_MS)));
         log.push_later(&record(2), 2, at(5));
         log.push(&record(3), 3);
         log.push_later(&record(4), 4, at(6));
@@ -317,8 +317,8 @@ mod tests {
         log.push_later(&record(5), 5, at(7));
         assert_eq!(log.due(), None, "a batch is being written");
         assert_eq!(log.durable(), [1, 2, 3, 4]);
-        assert_eq!(log.due(), Some(at(7 + LATER_MS)));
-        assert!(log.next_batch(at(7 + LATER_MS)).is_some());
+        assert_eq!(log.due(), Some(at(7 + LAZY_FLUSH_MS)));
+        assert!(log.next_batch(at(7 + LAZY_FLUSH_MS)).is_some());
         assert_eq!(log.durable(), [5]);
         assert!(log.is_idle() && log.due().is_none());
     }

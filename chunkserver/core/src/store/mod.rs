@@ -38,9 +38,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 /// Allocate the next extent segment when less than this part (one half) of a segment is free.
-const AHEAD_PARTS: u64 = 2;
+const PREALLOCATE_DIVISOR: u64 = 2;
 /// After the file system has refused a new segment, try again this much later: other programs may have freed space.
-const ROOM_AGAIN: Span = Span::from_ms(5000);
+const ALLOCATE_RETRY: Span = Span::from_ms(5000);
 
 /// Bits of the counter in the ids of reads and requests. They last for four months at 100,000 per second. The other
 /// 24 bits hold the incarnation, enough for 16 million starts.
@@ -186,7 +186,7 @@ enum Op {
     /// segment that it refers to.
     Batch,
     Piece(OnWritten),
-    Read(DiskRead, ReadOf),
+    Read(DiskRead, ReadPurpose),
     Allocate,
     Release,
     CheckpointWrite,
@@ -195,7 +195,7 @@ enum Op {
 
 /// The purpose of a disk read.
 #[derive(Clone, Debug)]
-enum ReadOf {
+enum ReadPurpose {
     Data {
         job: u64,
         part: usize,
@@ -229,12 +229,12 @@ pub struct Store {
     reads: BTreeMap<u64, ReadJob>,
     page_waiters: PageWaiters,
     /// Pages that a checkpoint wrote while they were being read. They must be read again.
-    outdated: BTreeSet<crc::PageKey>,
+    stale_pages: BTreeSet<crc::PageKey>,
     deferred_frees: VecDeque<DeferredFree>,
     /// Extent segments with completed writes that no completed flush covers. The value is the first token
     /// that was unused when the last of these writes completed: a flush with this token or a later one covers
     /// them.
-    loose: BTreeMap<u32, Token>,
+    unflushed_segments: BTreeMap<u32, Token>,
     /// Operations of the current log batch that are not complete.
     batch_ops: usize,
     /// When the current log batch was submitted, if it contains writes, and whether it refers to extents.
@@ -242,9 +242,9 @@ pub struct Store {
     /// An extent segment is being allocated or released.
     resizing: bool,
     /// Since when the store has had enough free space to release a segment.
-    spare: Option<Time>,
+    surplus_since: Option<Time>,
     /// When the file system last refused a new segment; `None` if there has been space since then.
-    full: Option<Time>,
+    disk_full_at: Option<Time>,
     /// Number of further segments for which the file system had space when it was last asked.
     segments_on_disk: u32,
     failed: Option<String>,
@@ -264,14 +264,14 @@ impl Store {
             next_job,
             reads: BTreeMap::new(),
             page_waiters: BTreeMap::new(),
-            outdated: BTreeSet::new(),
+            stale_pages: BTreeSet::new(),
             deferred_frees: VecDeque::new(),
-            loose: BTreeMap::new(),
+            unflushed_segments: BTreeMap::new(),
             batch_ops: 0,
             flushing: None,
             resizing: false,
-            spare: None,
-            full: None,
+            surplus_since: None,
+            disk_full_at: None,
             segments_on_disk: u32::MAX,
             failed: None,
         }
@@ -293,7 +293,7 @@ impl Store {
 
     /// Whether no further extent segment can be allocated.
     pub fn is_full(&self) -> bool {
-        self.full.is_some() || self.alloc.present() >= self.config.segments_max
+        self.disk_full_at.is_some() || self.alloc.present() >= self.config.segments_max
     }
 
     /// Appends a record to the log.
@@ -312,26 +312,27 @@ impl Store {
 
     /// Free bytes without the reserve for admitted writes. The reserve is kept from the first segment on: it
     /// is too late for that once the file system is full.
-    pub(crate) fn free_for_new(&self) -> u64 {
-        self.alloc.free_bytes().saturating_sub(self.kept())
+    pub(crate) fn unreserved_bytes(&self) -> u64 {
+        self.alloc.free_bytes().saturating_sub(self.reserve_bytes())
     }
 
     /// Free bytes in the existing segments for new writes of any length, and how many more segments are
     /// allowed.
-    pub fn room(&self) -> (u64, u32) {
+    pub fn remaining_space(&self) -> (u64, u32) {
         let left = self.config.segments_max.saturating_sub(self.alloc.present());
-        (self.alloc.roomy_bytes().min(self.free_for_new()), left)
+        (self.alloc.long_run_bytes().min(self.unreserved_bytes()), left)
     }
 
     /// Free bytes in holes that compaction could make usable for large writes.
     pub fn stranded_bytes(&self) -> u64 {
-        self.alloc.hole_bytes().min(self.free_for_new() - self.room().0)
+        self.alloc.hole_bytes().min(self.unreserved_bytes() - self.remaining_space().0)
     }
 
     /// Free bytes for new data in runs of any length, and in the segments that can still be allocated.
     pub(crate) fn all_free_bytes(&self) -> u64 {
-        let further = if self.is_full() { 0 } else { self.room().1.min(self.segments_on_disk) };
-        self.free_for_new().saturating_add(self.config.extent_segment_bytes.saturating_mul(further.into()))
+        let further = if self.is_full() { 0 } else { self.remaining_space().1.min(self.segments_on_disk) };
+        self.unreserved_bytes()
+            .saturating_add(self.config.extent_segment_bytes.saturating_mul(further.into()))
     }
 
     /// The file system has space for this many further segments.
@@ -342,42 +343,43 @@ impl Store {
     /// How many more segments the store would release if they were empty. This is 0 until half of
     /// `release_ms` has passed, which leaves compaction the other half to empty them.
     pub(crate) fn surplus_segments(&self, now: Time) -> u32 {
-        if self.spare.is_none_or(|since| now.since(since) < Span::from_ms(self.config.release_ms / 2)) {
+        if self.surplus_since.is_none_or(|since| now.since(since) < Span::from_ms(self.config.release_ms / 2))
+        {
             return 0;
         }
         let len = self.config.extent_segment_bytes;
-        let surplus = self.alloc.roomy_bytes().saturating_sub(self.kept() + len) / len;
+        let surplus = self.alloc.long_run_bytes().saturating_sub(self.reserve_bytes() + len) / len;
         (surplus as u32).saturating_sub(self.alloc.empty_segments())
     }
 
-    fn kept(&self) -> u64 {
+    fn reserve_bytes(&self) -> u64 {
         PROMISED_BYTES_MAX.min(self.config.extent_segment_bytes / 4)
     }
 
     /// Whether this much data fits into the part of the free space that it may use.
-    fn fits(&self, bytes: u32, sort: SpaceClass) -> bool {
-        let kept = match sort {
-            SpaceClass::Normal => self.kept(),
-            SpaceClass::First => self.kept() / 2,
+    fn fits(&self, bytes: u32, class: SpaceClass) -> bool {
+        let kept = match class {
+            SpaceClass::Normal => self.reserve_bytes(),
+            SpaceClass::First => self.reserve_bytes() / 2,
             SpaceClass::Reserved => 0,
         };
         self.alloc.free_bytes() >= kept + bytes as u64
     }
 
     /// Refuses data that does not fit if no further segment can be allocated.
-    pub fn has_room(&self, bytes: u32, sort: SpaceClass) -> Result<(), Code> {
-        if self.is_full() && !self.fits(bytes, sort) { Err(self.lack_of_room()) } else { Ok(()) }
+    pub fn check_space(&self, bytes: u32, class: SpaceClass) -> Result<(), Code> {
+        if self.is_full() && !self.fits(bytes, class) { Err(self.no_space_code()) } else { Ok(()) }
     }
 
     /// `Busy` means that another segment is being allocated, or that compaction is making space.
-    fn lack_of_room(&self) -> Code {
+    fn no_space_code(&self) -> Code {
         if self.is_full() && !self.alloc.has_victims() { Code::DiskFull } else { Code::Busy }
     }
 
     /// Allocates a run of blocks for `bytes`.
-    pub fn take(&mut self, bytes: u32, sort: SpaceClass) -> Result<Blocks, Code> {
-        let none = self.lack_of_room();
-        if !self.fits(bytes, sort) {
+    pub fn take(&mut self, bytes: u32, class: SpaceClass) -> Result<Blocks, Code> {
+        let none = self.no_space_code();
+        if !self.fits(bytes, class) {
             return Err(none);
         }
         let is_last = self.is_full();
@@ -386,7 +388,7 @@ impl Store {
 
     /// Allocates one run for new data of several fragments. `None` if they should get their blocks one by one: there is no
     /// such run, or they can use up the rest of the current one.
-    pub(crate) fn take_together(&mut self, bytes: u32) -> Option<Blocks> {
+    pub(crate) fn allocate_contiguous(&mut self, bytes: u32) -> Option<Blocks> {
         if self.alloc.would_leave_hole(bytes.div_ceil(BLOCK_BYTES as u32)) {
             return None;
         }
@@ -394,8 +396,8 @@ impl Store {
     }
 
     /// Allocates just these blocks. Returns false if some are in use, or belong to the reserve.
-    pub(crate) fn take_exactly(&mut self, at: Blocks) -> bool {
-        self.fits(at.count * BLOCK_BYTES as u32, SpaceClass::Normal) && self.alloc.take_exactly(at)
+    pub(crate) fn allocate_at(&mut self, at: Blocks) -> bool {
+        self.fits(at.count * BLOCK_BYTES as u32, SpaceClass::Normal) && self.alloc.allocate_at(at)
     }
 
     /// The chunks whose `Install` record waits for a batch. A checkpoint would lie before that record.
@@ -447,13 +449,13 @@ impl Store {
             .is_some_and(|l| l.reads_below <= oldest || Mutant::FreeUnderRead.on())
         {
             for blocks in self.deferred_frees.pop_front().expect("there is a front").blocks {
-                self.alloc.give(blocks);
+                self.alloc.free(blocks);
             }
         }
     }
 
     /// Whether the log contains anything that the last checkpoint lacks.
-    pub fn log_moved(&self) -> bool {
+    pub fn has_unsaved_log(&self) -> bool {
         self.log.used() > 0 || !self.log.is_idle()
     }
 
@@ -492,7 +494,7 @@ impl Store {
             pending += 1;
             let offset = block as u64 * BLOCK_BYTES as u64;
             let read = DiskRead::new(offset, blocks_of(extent) * BLOCK_BYTES as u32);
-            self.submit_read(segment, read, ReadOf::Data { job, part: at }, out);
+            self.submit_read(segment, read, ReadPurpose::Data { job, part: at }, out);
             pages.extend(self.missing_pages(extent));
         }
         pages.sort_unstable();
@@ -562,21 +564,21 @@ impl Store {
         let waiters = self.page_waiters.entry(key).or_default();
         waiters.push(job);
         if waiters.len() == 1 {
-            self.submit_read(key.0, page_read(key), ReadOf::Page(key), out);
+            self.submit_read(key.0, page_read(key), ReadPurpose::Page(key), out);
         }
     }
 
     /// For the checkpoint: reads a checksum page.
     pub fn checkpoint_read_page(&mut self, key: crc::PageKey, out: &mut Outbox) {
-        self.submit_read(key.0, page_read(key), ReadOf::CheckpointPage(key), out);
+        self.submit_read(key.0, page_read(key), ReadPurpose::CheckpointPage(key), out);
     }
 
     /// Called when a checkpoint is durable: the log before `position` can be reused.
-    pub fn checkpoint_counts(&mut self, position: u64) {
+    pub fn on_checkpoint_durable(&mut self, position: u64) {
         self.log.truncate(position);
         for key in self.crcs.thaw() {
             if self.page_waiters.contains_key(&key) {
-                self.outdated.insert(key);
+                self.stale_pages.insert(key);
             }
         }
     }
@@ -599,7 +601,7 @@ impl Store {
 
     /// Flushes each extent segment with writes that may not be durable. Returns the number of flushes.
     fn sync_extents(&mut self, op: Op, out: &mut Outbox) -> usize {
-        let segments: Vec<u32> = self.loose.keys().copied().collect();
+        let segments: Vec<u32> = self.unflushed_segments.keys().copied().collect();
         let skipped = (Mutant::OneSegmentSynced.on() && segments.len() > 1) as usize;
         for segment in &segments[skipped..] {
             self.submit(FileRef::Extents(*segment), DiskKind::Sync, op.clone(), out);
@@ -607,7 +609,7 @@ impl Store {
         segments.len() - skipped
     }
 
-    fn submit_read(&mut self, segment: u32, read: DiskRead, of: ReadOf, out: &mut Outbox) {
+    fn submit_read(&mut self, segment: u32, read: DiskRead, of: ReadPurpose, out: &mut Outbox) {
         let (offset, len) = read.next();
         self.submit(FileRef::Extents(segment), DiskKind::Read { offset, len }, Op::Read(read, of), out);
     }
@@ -627,7 +629,7 @@ impl Store {
         if let Some(batch) = self.log.next_batch(now) {
             let durable = !Mutant::AckBeforeFlush.on();
             let kind = DiskKind::Write { offset: batch.offset, data: batch.data, durable };
-            let writes = self.log.under_way().iter().any(|t| matches!(t, OnDurable::Write(..)));
+            let writes = self.log.in_flight_tickets().iter().any(|t| matches!(t, OnDurable::Write(..)));
             self.flushing = writes.then_some((now, batch.has_extents));
             self.submit(batch.file, kind, Op::Batch, out);
             self.batch_ops = 1;
@@ -636,13 +638,13 @@ impl Store {
             }
         }
         let len = self.config.extent_segment_bytes;
-        let is_due = self.full.is_none_or(|since| now >= since + ROOM_AGAIN);
+        let is_due = self.disk_full_at.is_none_or(|since| now >= since + ALLOCATE_RETRY);
         let may_grow = is_due && self.alloc.present() < self.config.segments_max;
         // Free runs that are too short for a large write do not count, however many there are.
-        let is_short = self.alloc.roomy_bytes() < self.kept() + len / AHEAD_PARTS;
+        let is_short = self.alloc.long_run_bytes() < self.reserve_bytes() + len / PREALLOCATE_DIVISOR;
         if !is_short {
             // Enough space became free in the existing segments.
-            self.full = None;
+            self.disk_full_at = None;
         }
         if !self.resizing && may_grow && is_short {
             self.resizing = true;
@@ -657,12 +659,13 @@ impl Store {
         // At least one segment's worth of space stays free. A new segment is allocated only below half of
         // that, so the store does not allocate and release in turn.
         let len = self.config.extent_segment_bytes;
-        let since = (self.alloc.roomy_bytes() >= self.kept() + 2 * len).then(|| self.spare.unwrap_or(now));
-        self.spare = since;
+        let since = (self.alloc.long_run_bytes() >= self.reserve_bytes() + 2 * len)
+            .then(|| self.surplus_since.unwrap_or(now));
+        self.surplus_since = since;
         let is_due = since.is_some_and(|since| now.since(since) >= Span::from_ms(self.config.release_ms));
         let is_used = |segment: &u32| self.resizing || self.crcs.is_writing(*segment);
         if let Some(segment) = self.alloc.last_empty().filter(|segment| is_due && !is_used(segment)) {
-            self.alloc.hollow_out(segment);
+            self.alloc.mark_released(segment);
             // Discard the segment's dirty checksums: writing their pages would need new space, and a full
             // disk has none.
             self.crcs.forget(segment);
@@ -679,10 +682,10 @@ impl Store {
             match (op, file, done.result) {
                 (Op::Allocate, FileRef::Extents(segment), Ok(_)) => {
                     self.alloc.add_segment(segment);
-                    self.full = None;
+                    self.disk_full_at = None;
                 }
                 // A full file system is not a failure of the store.
-                (Op::Allocate, ..) => self.full = Some(now),
+                (Op::Allocate, ..) => self.disk_full_at = Some(now),
                 // The result of a release does not matter, since the segment is allocated again before it is
                 // used.
                 _ => {}
@@ -704,14 +707,14 @@ impl Store {
         }
         match (file, &op) {
             (FileRef::Extents(segment), Op::Piece(_) | Op::CheckpointWrite) => {
-                self.loose.insert(segment, self.next_token);
+                self.unflushed_segments.insert(segment, self.next_token);
             }
             // The flush was submitted after the last write to the segment had completed, so it covers all of
             // them.
             (FileRef::Extents(segment), Op::Batch | Op::CheckpointSync)
-                if self.loose.get(&segment).is_some_and(|last| *last <= done.token) =>
+                if self.unflushed_segments.get(&segment).is_some_and(|last| *last <= done.token) =>
             {
-                self.loose.remove(&segment);
+                self.unflushed_segments.remove(&segment);
             }
             _ => {}
         }
@@ -736,7 +739,7 @@ impl Store {
         &mut self,
         segment: u32,
         mut read: DiskRead,
-        of: ReadOf,
+        of: ReadPurpose,
         result: Result<Bytes, String>,
         out: &mut Outbox,
     ) -> Vec<StoreEvent> {
@@ -748,42 +751,42 @@ impl Store {
             return vec![];
         };
         match of {
-            ReadOf::Data { job, part } => {
+            ReadPurpose::Data { job, part } => {
                 if let Some(Part::Extent(_, slot)) =
                     self.reads.get_mut(&job).map(|read| &mut read.parts[part])
                 {
                     *slot = Some(data);
                 }
-                self.one_less(job)
+                self.on_read_op_done(job)
             }
-            ReadOf::Page(key) if self.outdated.remove(&key) => {
-                self.submit_read(key.0, page_read(key), ReadOf::Page(key), out);
+            ReadPurpose::Page(key) if self.stale_pages.remove(&key) => {
+                self.submit_read(key.0, page_read(key), ReadPurpose::Page(key), out);
                 vec![]
             }
-            ReadOf::Page(key) => {
+            ReadPurpose::Page(key) => {
                 let page = Page::decode_pair(&data, key.1);
                 let waiters = self.page_waiters.remove(&key).unwrap_or_default();
                 let good = page.is_some();
                 if let Some(page) = page {
-                    self.crcs.loaded(key, page);
+                    self.crcs.cache_page(key, page);
                 }
                 let mut events = vec![];
                 for job in waiters {
                     if let Some(read) = self.reads.get_mut(&job).filter(|_| !good) {
                         read.failed = Some(Code::Corrupt);
                     }
-                    events.extend(self.one_less(job));
+                    events.extend(self.on_read_op_done(job));
                 }
                 events
             }
-            ReadOf::CheckpointPage(key) => {
+            ReadPurpose::CheckpointPage(key) => {
                 let page = Page::decode_pair(&data, key.1);
                 vec![StoreEvent::Checkpoint(CheckpointDone::PageRead(key, page))]
             }
         }
     }
 
-    fn one_less(&mut self, job: u64) -> Vec<StoreEvent> {
+    fn on_read_op_done(&mut self, job: u64) -> Vec<StoreEvent> {
         if let Some(read) = self.reads.get_mut(&job) {
             read.pending -= 1;
         }
@@ -809,7 +812,7 @@ pub struct Recovered {
     pub checkpoint: u64,
     /// Allocated blocks to which only the older checkpoint refers. They are kept until the next checkpoint is
     /// written, since recovery may need the older one until then.
-    pub of_older: Vec<Blocks>,
+    pub pinned_blocks: Vec<Blocks>,
     /// Number of log records that were replayed.
     pub replayed: u64,
 }

@@ -14,7 +14,7 @@ pub type ReadData = (Vec<Piece>, Vec<Bytes>);
 pub type ReadResult = Result<ReadData, Code>;
 
 /// Joins the result of a read into one fragment. If it is one already, it keeps its stored checksums.
-pub fn one_piece(read: ReadData) -> (Piece, Bytes) {
+pub fn join_pieces(read: ReadData) -> (Piece, Bytes) {
     let (mut pieces, mut data) = read;
     match (pieces.pop(), data.pop()) {
         (Some(piece), Some(data)) if pieces.is_empty() => (piece, data),
@@ -86,7 +86,7 @@ impl ReadJob {
         if let Some(code) = self.failed {
             return Err(code);
         }
-        let mut read = Gathered::default();
+        let mut read = PieceCoalescer::default();
         for part in self.parts {
             let (piece, bytes) = match part {
                 Part::Zeros(len) => {
@@ -95,7 +95,7 @@ impl ReadJob {
                 }
                 Part::Extent(extent, on_disk) => {
                     let (run, crcs) = run_of(&extent, on_disk, &mut crc);
-                    cut(&extent, run, &crcs)?
+                    verify_and_slice(&extent, run, &crcs)?
                 }
             };
             read.add(piece, bytes);
@@ -108,13 +108,13 @@ impl ReadJob {
 /// Verified fragments, in order. Neighbours that are smaller than a block are joined into one with new
 /// checksums: records can have a single byte each, and the response must fit into a frame.
 #[derive(Default)]
-struct Gathered {
+struct PieceCoalescer {
     pieces: Vec<Piece>,
     data: Vec<Bytes>,
     small: Vec<(Piece, Bytes)>,
 }
 
-impl Gathered {
+impl PieceCoalescer {
     fn add(&mut self, piece: Piece, bytes: Bytes) {
         if bytes.len() < BLOCK_BYTES {
             return self.small.push((piece, bytes));
@@ -156,7 +156,7 @@ fn run_of(
 }
 
 /// Verifies the checksum blocks that an extent touches, and extracts its bytes from the run.
-fn cut(extent: &Extent, run: Bytes, crcs: &[u32]) -> Result<(Piece, Bytes), Code> {
+fn verify_and_slice(extent: &Extent, run: Bytes, crcs: &[u32]) -> Result<(Piece, Bytes), Code> {
     let (from, to) = (extent.skip as usize, (extent.skip + extent.len) as usize);
     let (first, last) = (from / BLOCK_BYTES, to.div_ceil(BLOCK_BYTES));
     if run.len() < to || crcs.len() < last {
@@ -185,7 +185,7 @@ mod tests {
     /// A read of many one-byte records fits into a frame, and returns what was written.
     #[test]
     fn small_neighbours_become_one_fragment() {
-        let mut read = Gathered::default();
+        let mut read = PieceCoalescer::default();
         let mut wanted = vec![];
         for n in 0..300_000u32 {
             let len = if n % 100_000 == 99_999 { BLOCK_BYTES } else { 1 };

@@ -19,7 +19,7 @@ impl Reservation {
         if self.0.is_none_or(|run| run.count < count) {
             self.release(store);
             if bytes as usize == PIECE_BYTES_MAX && bytes_left > bytes {
-                self.0 = store.take_together(bytes_left.min(WRITE_BYTES_MAX as u32));
+                self.0 = store.allocate_contiguous(bytes_left.min(WRITE_BYTES_MAX as u32));
             }
         }
         let Some(run) = self.0 else { return store.take(bytes, SpaceClass::Normal) };
@@ -31,7 +31,7 @@ impl Reservation {
     /// Frees the blocks that no fragment has taken.
     pub fn release(&mut self, store: &mut Store) {
         if let Some(rest) = self.0.take() {
-            store.alloc.give(rest);
+            store.alloc.free(rest);
         }
     }
 }

@@ -157,7 +157,7 @@ impl ChunkState {
             freed.shared.extend(more.shared);
             self.length = self.length.max((op.offset + op.len as u64) as u32);
             self.last = (op.origin, op.serial);
-            self.remember(&op);
+            self.cache_reply(&op);
         }
         if self.tail.is_empty() {
             // Free the memory: a store has many chunks, and most of them are idle.

@@ -12,13 +12,13 @@ fn store(segments_max: u32) -> Store {
 }
 
 /// Lets the file system allocate the requested segments, or refuse them.
-fn settle(store: &mut Store, now: Time, has_room: bool) {
+fn settle(store: &mut Store, now: Time, has_space: bool) {
     let mut out = vec![];
     store.settle(now, &mut out);
     for output in out {
         let Output::Disk(DiskOp { token, kind, .. }) = output else { panic!("{output:?}") };
         assert!(matches!(kind, DiskKind::Allocate { .. }), "{kind:?}");
-        let result = if has_room { Ok(Bytes::new()) } else { Err("no room".into()) };
+        let result = if has_space { Ok(Bytes::new()) } else { Err("no room".into()) };
         store.done(now, DiskDone { token, result }, &mut vec![]);
     }
 }
@@ -45,12 +45,12 @@ fn a_full_disk_is_tried_again_later() {
     let take = |store: &mut Store| store.take(WRITE_BYTES_MAX as u32, SpaceClass::Normal);
     settle(&mut store, Time(0), false);
     assert_eq!(take(&mut store), Err(Code::DiskFull));
-    settle(&mut store, Time(0) + ROOM_AGAIN, false);
+    settle(&mut store, Time(0) + ALLOCATE_RETRY, false);
     assert_eq!(take(&mut store), Err(Code::DiskFull));
-    // The store does not ask again before `ROOM_AGAIN` has passed.
-    settle(&mut store, Time(0) + ROOM_AGAIN, true);
+    // The store does not ask again before `ALLOCATE_RETRY` has passed.
+    settle(&mut store, Time(0) + ALLOCATE_RETRY, true);
     assert_eq!(take(&mut store), Err(Code::DiskFull));
-    settle(&mut store, Time(0) + ROOM_AGAIN + ROOM_AGAIN, true);
+    settle(&mut store, Time(0) + ALLOCATE_RETRY + ALLOCATE_RETRY, true);
     assert!(take(&mut store).is_ok());
 }
 
@@ -68,7 +68,7 @@ fn deleted_data_makes_space_on_a_full_disk() {
         }
     }
     assert!(store.is_full());
-    held.into_iter().for_each(|blocks| store.alloc.give(blocks));
+    held.into_iter().for_each(|blocks| store.alloc.free(blocks));
     settle(&mut store, Time(0), false);
     assert!(!store.is_full());
 }
@@ -89,10 +89,10 @@ fn short_writes_reuse_the_blocks_that_they_free() {
         random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         let which = (random >> 33) as usize % held.len();
         let new = take(&mut store, BLOCK_BYTES);
-        store.alloc.give(std::mem::replace(&mut held[which], new));
+        store.alloc.free(std::mem::replace(&mut held[which], new));
         if n % 1000 == 0 {
             let long = take(&mut store, WRITE_BYTES_MAX);
-            store.alloc.give(long);
+            store.alloc.free(long);
         }
     }
     let segments = store.alloc.segments();

@@ -6,7 +6,7 @@
 //! redundancy back and can be written to. A strip is never built like that, since only its whole checksum proves it right.
 
 use super::gather::{GatherFor, Gathered, Sources, StripRange};
-use super::{Env, POLL_MS};
+use super::{JobContext, POLL_MS};
 use crate::context::{Context, ReadFor, Task, Timer};
 use crate::replica::Chunk;
 use crate::store::alloc::Blocks;
@@ -33,7 +33,7 @@ enum Step {
     /// The label is requested at this time, from the next store in turn.
     AskLabel {
         at: Time,
-        asked: usize,
+        attempts: usize,
     },
     /// The next fragment is requested at this time.
     Fetch(Time),
@@ -66,7 +66,7 @@ pub(super) struct Build {
     replaced: Option<usize>,
     /// The source strip to avoid. A strip can be wrong although its block checksums match, so each mismatch
     /// with the label makes the build avoid another one.
-    doubted: Option<usize>,
+    suspected: Option<usize>,
     mismatches: usize,
     /// The offsets of the lost blocks so far.
     lost_blocks: Vec<u32>,
@@ -87,11 +87,11 @@ impl Build {
             source,
             is_urgent,
             label: None,
-            step: Step::AskLabel { at: cx.now, asked: 0 },
+            step: Step::AskLabel { at: cx.now, attempts: 0 },
             verified: 0,
             crc: Crc64::default(),
             replaced,
-            doubted: None,
+            suspected: None,
             mismatches: 0,
             lost_blocks: vec![],
         }
@@ -121,22 +121,23 @@ impl Build {
     }
 
     /// Sends the request or report of the current step, or sets a timer for it.
-    pub fn advance(&mut self, env: &mut Env) {
+    pub fn advance(&mut self, env: &mut JobContext) {
         let (handle, epoch) = self.id();
         match self.step {
             Step::AskLabel { at, .. } | Step::Fetch(at) if env.cx.now < at => {
                 env.cx.timers.set(at, Timer::Job(handle.chunk()))
             }
-            Step::AskLabel { asked, .. } => {
+            Step::AskLabel { attempts, .. } => {
                 let store = match &self.source {
                     BuildSource::Primary(primary) => *primary,
                     BuildSource::Strips(coded) => {
                         let others: Vec<_> =
                             coded.stores.iter().filter(|store| **store != env.cx.id).collect();
-                        others.get(asked % others.len().max(1)).map_or(env.cx.id, |store| **store)
+                        others.get(attempts % others.len().max(1)).map_or(env.cx.id, |store| **store)
                     }
                 };
-                self.step = Step::AskLabel { at: env.cx.now + Span::from_ms(POLL_MS), asked: asked + 1 };
+                self.step =
+                    Step::AskLabel { at: env.cx.now + Span::from_ms(POLL_MS), attempts: attempts + 1 };
                 env.send(store, StripMessage::AskLabel { handle: handle.chunk(), label: self.label_epoch() });
                 self.advance(env);
             }
@@ -146,8 +147,8 @@ impl Build {
                     BuildSource::Primary(primary) if *primary == env.cx.id => Sources::own_replica(label),
                     BuildSource::Primary(primary) => Sources::Only(*primary),
                     BuildSource::Strips(coded) => {
-                        let doubted = self.replaced.into_iter().chain(self.doubted).collect();
-                        Sources::Stores { stores: coded.stores.clone(), doubted }
+                        let suspected = self.replaced.into_iter().chain(self.suspected).collect();
+                        Sources::Stores { stores: coded.stores.clone(), suspected }
                     }
                 };
                 let (range, _) = self.next_range(label);
@@ -160,14 +161,14 @@ impl Build {
     }
 
     /// Requests the next fragment when the copy rate allows it.
-    fn fetch(&mut self, bytes: u32, env: &mut Env) {
+    fn fetch(&mut self, bytes: u32, env: &mut JobContext) {
         let cx = &mut *env.cx;
         self.step =
             Step::Fetch(if self.is_urgent { cx.now } else { cx.copy_throttle.reserve(cx.now, bytes.into()) });
         self.advance(env);
     }
 
-    pub fn on_label(&mut self, from: StoreId, label: &Label, answers: &[Answers], env: &mut Env) {
+    pub fn on_label(&mut self, from: StoreId, label: &Label, answers: &[Answers], env: &mut JobContext) {
         let position = self.id().0.position();
         let fits = match &self.source {
             // On the primary, ignore the label that the witness sends, which may differ.
@@ -189,14 +190,19 @@ impl Build {
         self.fetch(0, env);
     }
 
-    pub fn on_gathered(&mut self, Gathered { number, range, result, is_lost, .. }: Gathered, env: &mut Env) {
+    pub fn on_gathered(
+        &mut self,
+        Gathered { number, range, result, is_lost, .. }: Gathered,
+        env: &mut JobContext,
+    ) {
         let (Step::Fetching(awaited), Some(label)) = (&self.step, &self.label) else { return };
         if *awaited != number {
             return;
         }
         let len = self.next_range(label).1.min(range.len);
         let is_left_out = is_lost && !self.id().0.is_strip() && self.lost_blocks.len() < LOST_BLOCKS_MAX;
-        let read = if is_left_out { Ok(lost_block(len)) } else { result.map(|parts| parts.wanted(range)) };
+        let read =
+            if is_left_out { Ok(lost_block(len)) } else { result.map(|parts| parts.into_range(range)) };
         let left = self.state.length - self.verified;
         let fetched = read.and_then(|read| Ok((read, self.reservation.take(len, left, &mut env.cx.store)?)));
         let ((mut piece, mut data), blocks) = match (fetched, &self.source) {
@@ -249,7 +255,7 @@ impl Build {
         cx.read(ChunkHandle::HOLE, parts, ReadFor::Built { handle, number });
     }
 
-    pub fn on_read_back(&mut self, number: u64, read: ReadResult, env: &mut Env) {
+    pub fn on_read_back(&mut self, number: u64, read: ReadResult, env: &mut JobContext) {
         let (Step::ReadingBack(awaited), Some(label)) = (&self.step, &self.label) else { return };
         if *awaited != number {
             return;
@@ -261,7 +267,7 @@ impl Build {
             Ok((_, data)) => data,
             Err(Code::Busy) => return self.read_back(self.verified, self.verified + len, env.cx),
             Err(Code::Corrupt) if self.lost_blocks.last() == Some(&self.verified) => vec![],
-            Err(_) => return self.begin_again(position, env),
+            Err(_) => return self.restart(position, env),
         };
         data.iter().for_each(|part| self.crc.add(part));
         self.verified += len;
@@ -270,7 +276,7 @@ impl Build {
             self.crc.add(&vec![0; (label.strip_bytes() - in_strip) as usize]);
             let is_whole = self.lost_blocks.last().is_none_or(|at| *at < self.verified - in_strip);
             if std::mem::take(&mut self.crc).value() != label.crcs[position] && is_whole {
-                return self.begin_again(position, env);
+                return self.restart(position, env);
             }
         }
         if is_all { self.install(env) } else { self.fetch(len, env) }
@@ -278,11 +284,11 @@ impl Build {
 
     /// Restarts the build, or gives up, because the strip at this position does not match the label's
     /// checksum.
-    fn begin_again(&mut self, position: usize, env: &mut Env) {
+    fn restart(&mut self, position: usize, env: &mut JobContext) {
         let strips = self.label.as_ref().expect("the label comes first").code.strips();
         self.free_blocks(env.cx);
         (self.state.extents, self.verified, self.crc, self.lost_blocks) = Default::default();
-        self.doubted = Some((position + self.mismatches) % strips);
+        self.suspected = Some((position + self.mismatches) % strips);
         self.mismatches += 1;
         if self.mismatches <= strips && matches!(self.source, BuildSource::Strips(_)) {
             return self.fetch(0, env);
@@ -290,18 +296,18 @@ impl Build {
         self.give_up(JobFailure::BadData, env);
     }
 
-    fn give_up(&mut self, why: JobFailure, env: &mut Env) {
+    fn give_up(&mut self, why: JobFailure, env: &mut JobContext) {
         self.free_blocks(env.cx);
         self.step = Step::Ended(JobReport::GaveUp(why));
         self.advance(env);
     }
 
     /// Logs the record that atomically replaces the local strip or replica with the new one.
-    fn install(&mut self, Env { chunks, cx, .. }: &mut Env) {
+    fn install(&mut self, JobContext { chunks, cx, .. }: &mut JobContext) {
         let (handle, epoch) = self.id();
         let old = chunks.get(handle).filter(|old| !old.is_placeholder());
         let is_replica = |old: &Chunk| !handle.is_strip() && !old.state.removed;
-        if cx.tombstones.of(handle) > epoch
+        if cx.tombstones.min_epoch(handle) > epoch
             || old.is_some_and(|old| old.epoch() > epoch || old.epoch() == epoch && is_replica(old))
         {
             // The job is obsolete: the chunk has moved on to a newer configuration.
@@ -320,8 +326,8 @@ impl Build {
         let record = Record::Install { dump: self.state.dump(), runs: std::mem::take(&mut self.runs) };
         cx.store.record(&record, OnDurable::Built(handle, epoch, freed));
         cx.lists.corrupt.remove(&handle);
-        cx.lists.corrupt_before.remove(&handle);
-        chunks.replace(Chunk::new(self.state.clone()), cx).chunk.watch_many_clients(cx);
+        cx.lists.corrupt_before_restart.remove(&handle);
+        chunks.replace(Chunk::new(self.state.clone()), cx).chunk.expire_clients_if_many(cx);
         if !self.lost_blocks.is_empty() {
             // Report the lost blocks at once, as all new replicas do. The masters would remove a replica that
             // seems to be the only corrupt one.
@@ -330,7 +336,7 @@ impl Build {
         self.step = Step::Installing;
     }
 
-    pub fn on_installed(&mut self, handle: ChunkHandle, epoch: Epoch, env: &mut Env) {
+    pub fn on_installed(&mut self, handle: ChunkHandle, epoch: Epoch, env: &mut JobContext) {
         if matches!(self.step, Step::Installing) && self.id() == (handle, epoch) {
             self.step = Step::Ended(JobReport::Built);
             self.advance(env);

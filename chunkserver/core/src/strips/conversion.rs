@@ -10,7 +10,7 @@
 
 use super::codec;
 use super::gather::{GatherFor, Gathered, Sources, StripRange};
-use super::{Env, POLL_MS};
+use super::{JobContext, POLL_MS};
 use crate::context::{Context, Timer};
 use crate::store::index::Extent;
 use crate::store::state::ChunkState;
@@ -23,7 +23,7 @@ use common::{ChunkHandle, Epoch, ErasureCode, Mutant, Span, StoreId, Time};
 
 /// The fields of a conversion job that only the primary gets.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Lead {
+pub(super) struct PrimaryJob {
     pub witness: StoreId,
     /// Whether all strips have been reported to the masters as built.
     pub are_built: bool,
@@ -38,7 +38,7 @@ enum Phase {
         label: Label,
         crcs: Vec<Crc64>,
         offset: u32,
-        row: Next,
+        row: RowRead,
     },
     /// The primary waits for the label of the witness.
     Comparing(Label),
@@ -49,7 +49,7 @@ enum Phase {
 
 /// State of the read of the next row while a label is computed.
 #[derive(Clone, Copy, Debug)]
-enum Next {
+enum RowRead {
     /// The copy throttle allows the read at this time.
     At(Time),
     /// The gather with this number is reading the row.
@@ -62,21 +62,21 @@ pub(super) struct Conversion {
     handle: ChunkHandle,
     epoch: Epoch,
     code: ErasureCode,
-    lead: Option<Lead>,
+    primary_job: Option<PrimaryJob>,
     phase: Phase,
 }
 
 impl Conversion {
     pub fn new(handle: ChunkHandle, epoch: Epoch, code: ErasureCode) -> Conversion {
-        Conversion { handle, epoch, code, lead: None, phase: Phase::Waiting }
+        Conversion { handle, epoch, code, primary_job: None, phase: Phase::Waiting }
     }
 
     pub fn epoch(&self) -> Epoch {
         self.epoch
     }
 
-    pub fn set_lead(&mut self, lead: Option<Lead>) {
-        self.lead = lead;
+    pub fn set_primary_job(&mut self, primary_job: Option<PrimaryJob>) {
+        self.primary_job = primary_job;
     }
 
     /// The label, once it is ready to be served to other stores.
@@ -85,7 +85,7 @@ impl Conversion {
     }
 
     /// Takes the next step of the current phase, or sets a timer for it.
-    pub fn advance(&mut self, env: &mut Env) {
+    pub fn advance(&mut self, env: &mut JobContext) {
         let Some(mut replica) =
             env.chunks.open(self.handle).filter(|replica| replica.chunk.epoch() == self.epoch)
         else {
@@ -99,11 +99,11 @@ impl Conversion {
             // The chunk has changed. The primary gives up. The witness starts over, since it cannot
             // distinguish a new write from records sent at the end of a takeover.
             self.phase =
-                if self.lead.is_some() { Phase::Failed(JobFailure::Written) } else { Phase::Waiting };
+                if self.primary_job.is_some() { Phase::Failed(JobFailure::Written) } else { Phase::Waiting };
         }
         match &mut self.phase {
             Phase::Waiting => {
-                let is_known = self.lead.is_none() || replica.is_authoritative();
+                let is_known = self.primary_job.is_none() || replica.is_authoritative();
                 if !is_known || !state.tail.is_empty() || state.removed {
                     return self.wait(env);
                 }
@@ -111,15 +111,15 @@ impl Conversion {
                 self.advance(env);
             }
             Phase::Computing { label, offset, row, .. } => match *row {
-                Next::At(at) if cx.now < at => cx.timers.set(at, Timer::Job(self.handle)),
-                Next::At(_) => {
+                RowRead::At(at) if cx.now < at => cx.timers.set(at, Timer::Job(self.handle)),
+                RowRead::At(_) => {
                     let (code, strip_bytes, offset) = (self.code, label.strip_bytes(), *offset);
                     let len = (strip_bytes - offset).min(PIECE_BYTES_MAX as u32);
                     // Request a parity strip, which makes the gather read all data of the row.
                     let strip = self.handle.strip(code.data());
                     let range = StripRange { code, strip, label: self.epoch, offset, len };
                     let sources = Sources::own_replica(label);
-                    *row = Next::Reading(env.gathers.begin(
+                    *row = RowRead::Reading(env.gathers.begin(
                         range,
                         sources,
                         GatherFor::Label,
@@ -127,17 +127,17 @@ impl Conversion {
                         env.cx,
                     ));
                 }
-                Next::Reading(_) => {}
+                RowRead::Reading(_) => {}
             },
             Phase::Comparing(_) => {
-                let witness = self.lead.expect("only the primary compares").witness;
+                let witness = self.primary_job.expect("only the primary compares").witness;
                 cx.send(
                     witness,
                     Peer::Strips(StripMessage::AskLabel { handle: self.handle, label: self.epoch }),
                 );
                 cx.timer_in(POLL_MS, Timer::Job(self.handle));
             }
-            Phase::Ready(label) if self.lead.is_some_and(|lead| lead.are_built) => {
+            Phase::Ready(label) if self.primary_job.is_some_and(|primary_job| primary_job.are_built) => {
                 if !replica.request_switch(label, cx) {
                     self.wait(env);
                 }
@@ -148,8 +148,8 @@ impl Conversion {
     }
 
     /// Polls again after `POLL_MS`. A primary first starts its takeover, if needed.
-    fn wait(&self, env: &mut Env) {
-        if self.lead.is_some() {
+    fn wait(&self, env: &mut JobContext) {
+        if self.primary_job.is_some() {
             super::take_over(self.handle, self.epoch, env);
         }
         env.cx.timer_in(POLL_MS, Timer::Job(self.handle));
@@ -158,10 +158,11 @@ impl Conversion {
     /// The first phase for a replica whose records are all committed.
     fn begin(&self, state: &ChunkState, cx: &Context) -> Phase {
         let (code, length) = (self.code, state.used_length());
-        match self.lead {
+        match self.primary_job {
             None if length == 0 => return Phase::Failed(JobFailure::NoSaving),
             Some(_)
-                if code.stored_bytes(length) >= own_bytes(state, cx) * state.config.members.len() as u64 =>
+                if code.stored_bytes(length)
+                    >= unshared_bytes(state, cx) * state.config.members.len() as u64 =>
             {
                 return Phase::Failed(JobFailure::NoSaving);
             }
@@ -173,21 +174,21 @@ impl Conversion {
             label,
             crcs: vec![Crc64::default(); code.strips()],
             offset: 0,
-            row: Next::At(cx.now),
+            row: RowRead::At(cx.now),
         }
     }
 
     /// All data of a row has been read.
-    pub fn on_gathered(&mut self, Gathered { number, range, result, .. }: Gathered, env: &mut Env) {
+    pub fn on_gathered(&mut self, Gathered { number, range, result, .. }: Gathered, env: &mut JobContext) {
         let Phase::Computing { label, crcs, offset, row } = &mut self.phase else { return };
-        if !matches!(row, Next::Reading(awaited) if *awaited == number) {
+        if !matches!(row, RowRead::Reading(awaited) if *awaited == number) {
             return;
         }
         let Ok(parts) = result else {
             match env.cx.lists.corrupt.contains(&self.handle) {
                 true => self.phase = Phase::Failed(JobFailure::Damaged),
                 // Retry, since the disk may only be slow.
-                false => *row = Next::At(env.cx.now + Span::from_ms(POLL_MS)),
+                false => *row = RowRead::At(env.cx.now + Span::from_ms(POLL_MS)),
             }
             return self.advance(env);
         };
@@ -199,19 +200,20 @@ impl Conversion {
             self.phase = Phase::Failed(JobFailure::BadData);
         } else if *offset < label.strip_bytes() {
             let bytes = u64::from(range.len) * self.code.data() as u64;
-            *row = Next::At(env.cx.copy_throttle.reserve(env.cx.now, bytes));
+            *row = RowRead::At(env.cx.copy_throttle.reserve(env.cx.now, bytes));
         } else {
             let label = Label { crcs: crcs.iter().map(Crc64::value).collect(), ..label.clone() };
-            self.phase = if self.lead.is_some() { Phase::Comparing(label) } else { Phase::Ready(label) };
+            self.phase =
+                if self.primary_job.is_some() { Phase::Comparing(label) } else { Phase::Ready(label) };
         }
         self.advance(env);
     }
 
     /// Compares the witness's label with the primary's own.
-    pub fn on_label(&mut self, from: StoreId, theirs: &Label, env: &mut Env) {
+    pub fn on_label(&mut self, from: StoreId, theirs: &Label, env: &mut JobContext) {
         // A witness with another last record has not caught up yet, and computes its label again.
         if let Phase::Comparing(own) = &self.phase
-            && self.lead.is_some_and(|lead| lead.witness == from)
+            && self.primary_job.is_some_and(|primary_job| primary_job.witness == from)
             && (own.epoch, own.last) == (theirs.epoch, theirs.last)
         {
             self.phase = match own == theirs {
@@ -226,7 +228,7 @@ impl Conversion {
 }
 
 /// The bytes that the deletion of a replica would free. Forks may share its blocks.
-fn own_bytes(state: &ChunkState, cx: &Context) -> u64 {
+fn unshared_bytes(state: &ChunkState, cx: &Context) -> u64 {
     let of_extent = |extent: &Extent| match extent.blocks() {
         Some(blocks) => {
             let all = blocks.block..blocks.block + blocks.count;

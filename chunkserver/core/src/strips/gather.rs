@@ -18,7 +18,7 @@ use common::{ChunkHandle, Code, Epoch, ErasureCode, Mutant, Span, StoreId, Time}
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Timeout of one attempt to gather a range.
-const LIMIT: Span = Span::from_ms(1500);
+const GATHER_TIMEOUT: Span = Span::from_ms(1500);
 
 /// Whole blocks of a strip.
 #[derive(Clone, Copy, Debug)]
@@ -33,8 +33,8 @@ pub(super) struct StripRange {
 /// Where the strips are.
 #[derive(Clone, Debug)]
 pub(super) enum Sources {
-    /// On these stores. The positions in `doubted` are read only if the others do not suffice.
-    Stores { stores: Vec<StoreId>, doubted: Vec<usize> },
+    /// On these stores. The positions in `suspected` are read only if the others do not suffice.
+    Stores { stores: Vec<StoreId>, suspected: Vec<usize> },
     /// Only from the given store, which has or computes the strip. Nothing is decoded.
     Only(StoreId),
     /// The data strips are parts of the first `length` bytes of this store's replica. A write or truncation invalidates this source.
@@ -62,7 +62,7 @@ pub(super) enum GatherFor {
 
 impl GatherFor {
     /// How long to wait for a reply before hedging with reads of other strips, which costs several reads.
-    fn patience(self) -> Span {
+    fn hedge_delay(self) -> Span {
         Span::from_ms(if matches!(self, GatherFor::Client(_)) { 20 } else { 250 })
     }
 }
@@ -90,7 +90,7 @@ pub(super) struct Parts {
 
 impl Parts {
     /// The wanted range, with its checksums.
-    pub fn wanted(mut self, range: StripRange) -> (Piece, Bytes) {
+    pub fn into_range(mut self, range: StripRange) -> (Piece, Bytes) {
         let position = position_of(range.strip);
         match self.piece.take().zip(self.row.remove(&position)) {
             Some(read) => read,
@@ -110,18 +110,18 @@ fn position_of(strip: ChunkHandle) -> usize {
 struct Gather {
     /// The number that `begin` returned. Each retry with a shorter range sends a new number, so that late
     /// replies are ignored.
-    first: u64,
+    first_number: u64,
     range: StripRange,
     sources: Sources,
     purpose: GatherFor,
     /// The strip positions not requested yet, in order of preference.
-    unasked: VecDeque<usize>,
+    untried: VecDeque<usize>,
     /// The strip positions with a request in flight, and the deadline for each reply.
-    asked: BTreeMap<usize, Time>,
+    in_flight: BTreeMap<usize, Time>,
     parts: Parts,
     /// The number of strips that are damaged in this range.
     damaged: usize,
-    until: Time,
+    deadline: Time,
 }
 
 impl Gather {
@@ -139,7 +139,8 @@ impl Gather {
 
     /// Whether the answers that are expected in time will suffice.
     fn expects_enough(&self, now: Time) -> bool {
-        let in_time = || self.asked.iter().filter(|(_, until)| now < **until).map(|(position, _)| *position);
+        let in_time =
+            || self.in_flight.iter().filter(|(_, deadline)| now < **deadline).map(|(position, _)| *position);
         in_time().any(|position| position == position_of(self.range.strip))
             || self.parts.row.len() + in_time().count() >= self.range.code.data()
     }
@@ -161,8 +162,8 @@ impl Gather {
     }
 
     /// Whether the strips that have not failed can still suffice.
-    fn has_hope(&self) -> bool {
-        let open = || self.asked.keys().chain(&self.unasked);
+    fn can_still_decode(&self) -> bool {
+        let open = || self.in_flight.keys().chain(&self.untried);
         open().any(|position| *position == position_of(self.range.strip))
             || self.parts.row.len() + open().count() >= self.range.code.data()
     }
@@ -190,10 +191,10 @@ impl Gathers {
         self.attempt(None, range, sources, purpose, chunks, cx)
     }
 
-    /// Starts an attempt, and returns its number. For a retry, `first` is the number of the first attempt.
+    /// Starts an attempt, and returns its number. For a retry, `first_number` is the number of the first attempt.
     fn attempt(
         &mut self,
-        first: Option<u64>,
+        first_number: Option<u64>,
         range: StripRange,
         sources: Sources,
         purpose: GatherFor,
@@ -201,24 +202,30 @@ impl Gathers {
         cx: &mut Context,
     ) -> u64 {
         let number = cx.store.next_nonce();
-        let first = first.unwrap_or(number);
+        let first_number = first_number.unwrap_or(number);
         let (wanted, code) = (position_of(range.strip), range.code);
-        let unasked = match &sources {
-            Sources::Stores { stores, doubted } => {
+        let untried = match &sources {
+            Sources::Stores { stores, suspected } => {
                 let mut all: Vec<usize> =
                     (0..code.strips()).filter(|at| !cx.peers.lost.contains(&stores[*at])).collect();
                 // Data strips need less arithmetic than parity, and come first among equals.
                 all.sort_by_key(|&at| {
-                    (doubted.contains(&at), at != wanted, self.is_silent(stores[at], cx), stores[at] != cx.id)
+                    (
+                        suspected.contains(&at),
+                        at != wanted,
+                        self.is_silent(stores[at], cx),
+                        stores[at] != cx.id,
+                    )
                 });
                 all.into()
             }
             Sources::OwnReplica { .. } if wanted >= code.data() => (0..code.data()).collect(),
             Sources::OwnReplica { .. } | Sources::Only(_) => [wanted].into(),
         };
-        let (asked, parts, damaged) = Default::default();
-        let until = cx.now + LIMIT;
-        let gather = Gather { first, range, sources, purpose, unasked, asked, parts, damaged, until };
+        let (in_flight, parts, damaged) = Default::default();
+        let deadline = cx.now + GATHER_TIMEOUT;
+        let gather =
+            Gather { first_number, range, sources, purpose, untried, in_flight, parts, damaged, deadline };
         self.open.insert(number, gather);
         self.advance(number, chunks, cx);
         number
@@ -237,13 +244,13 @@ impl Gathers {
         let Some(mut gather) = self.open.remove(&number) else { return };
         while !gather.is_complete()
             && !gather.expects_enough(cx.now)
-            && let Some(position) = gather.unasked.pop_front()
+            && let Some(position) = gather.untried.pop_front()
         {
             let store = gather.store_of(position, cx.id);
             let expected = match store == cx.id {
-                true if !read_own(number, position, &gather, chunks, cx) => continue,
+                true if !read_local(number, position, &gather, chunks, cx) => continue,
                 // Do not hedge a local read: if this disk is slow, clients try another store.
-                true => gather.until,
+                true => gather.deadline,
                 false => {
                     let StripRange { strip, label, offset, len, .. } = gather.range;
                     let read = StripMessage::Read {
@@ -254,37 +261,37 @@ impl Gathers {
                         len,
                     };
                     cx.send(store, Peer::Strips(read));
-                    if self.is_silent(store, cx) { cx.now } else { cx.now + gather.purpose.patience() }
+                    if self.is_silent(store, cx) { cx.now } else { cx.now + gather.purpose.hedge_delay() }
                 }
             };
-            gather.asked.insert(position, expected);
+            gather.in_flight.insert(position, expected);
         }
         let is_complete = gather.is_complete();
         // Answers that are late are not waited for if a shorter range may do without them.
         let is_halved = !is_complete && gather.may_be_halved() && !gather.expects_enough(cx.now);
-        if !is_complete && !is_halved && gather.has_hope() && cx.now < gather.until {
-            let next = gather.asked.values().copied().filter(|at| *at > cx.now).min();
-            cx.timers.set(next.unwrap_or(gather.until).min(gather.until), Timer::Gather(number));
+        if !is_complete && !is_halved && gather.can_still_decode() && cx.now < gather.deadline {
+            let next = gather.in_flight.values().copied().filter(|at| *at > cx.now).min();
+            cx.timers.set(next.unwrap_or(gather.deadline).min(gather.deadline), Timer::Gather(number));
             self.open.insert(number, gather);
             return;
         }
         cx.timers.cancel(Timer::Gather(number));
         let is_lost = !is_complete && gather.is_lost(cx);
-        let Gather { first, range, sources, purpose, parts, damaged, .. } = gather;
+        let Gather { first_number, range, sources, purpose, parts, damaged, .. } = gather;
         if is_halved {
             let range = StripRange { len: (range.len / 2).next_multiple_of(BLOCK_BYTES as u32), ..range };
-            self.attempt(Some(first), range, sources, purpose, chunks, cx);
+            self.attempt(Some(first_number), range, sources, purpose, chunks, cx);
             return;
         }
         let why = if damaged > 0 { Code::Corrupt } else { Code::Unavailable };
         let result = if is_complete { Ok(parts) } else { Err(why) };
-        self.ended.push_back(Gathered { number: first, range, purpose, result, is_lost });
+        self.ended.push_back(Gathered { number: first_number, range, purpose, result, is_lost });
     }
 
     /// An answer is late, or the time of the request is over.
     pub fn on_timer(&mut self, number: u64, chunks: &Chunks, cx: &mut Context) {
         if let Some(gather) = self.open.get(&number) {
-            let late = gather.asked.iter().filter(|(_, until)| **until <= cx.now);
+            let late = gather.in_flight.iter().filter(|(_, deadline)| **deadline <= cx.now);
             let late = late.map(|(position, _)| gather.store_of(*position, cx.id));
             self.silent.extend(late.filter(|store| *store != cx.id));
         }
@@ -303,9 +310,9 @@ impl Gathers {
     ) {
         self.silent.remove(&from);
         let is_awaited =
-            |g: &&mut Gather| g.asked.contains_key(&position) && g.store_of(position, cx.id) == from;
+            |g: &&mut Gather| g.in_flight.contains_key(&position) && g.store_of(position, cx.id) == from;
         let Some(gather) = self.open.get_mut(&number).filter(is_awaited) else { return };
-        gather.asked.remove(&position);
+        gather.in_flight.remove(&position);
         gather.damaged += usize::from(matches!(read, Err(Code::Corrupt)));
         if let Some((piece, data)) = read.ok().filter(|(_, data)| data.len() == gather.range.len as usize) {
             gather.parts.row.insert(position, data);
@@ -320,7 +327,8 @@ impl Gathers {
     pub fn on_connection_lost(&mut self, store: StoreId, chunks: &Chunks, cx: &mut Context) {
         let mut lost = vec![];
         for (number, gather) in &self.open {
-            let of_store = gather.asked.keys().filter(|position| gather.store_of(**position, cx.id) == store);
+            let of_store =
+                gather.in_flight.keys().filter(|position| gather.store_of(**position, cx.id) == store);
             lost.extend(of_store.map(|position| (*number, *position)));
         }
         for (number, position) in lost {
@@ -330,13 +338,13 @@ impl Gathers {
 }
 
 /// A strip on this store, if it has this label.
-pub(super) fn own_strip(chunks: &Chunks, strip: ChunkHandle, label: Epoch) -> Option<&ChunkState> {
+pub(super) fn local_strip(chunks: &Chunks, strip: ChunkHandle, label: Epoch) -> Option<&ChunkState> {
     let state = &*chunks.get(strip)?.state;
     (state.label.as_ref()?.epoch == label || Mutant::StripsMixed.on()).then_some(state)
 }
 
 /// Begins to read a range on this store. Returns false if it does not have it.
-fn read_own(number: u64, position: usize, gather: &Gather, chunks: &Chunks, cx: &mut Context) -> bool {
+fn read_local(number: u64, position: usize, gather: &Gather, chunks: &Chunks, cx: &mut Context) -> bool {
     let StripRange { strip, label, offset, len, .. } = gather.range;
     let found = match gather.sources {
         Sources::OwnReplica { strip_bytes, length, last } => {
@@ -347,7 +355,7 @@ fn read_own(number: u64, position: usize, gather: &Gather, chunks: &Chunks, cx: 
             replica.map(|replica| (&*replica.state, position as u32 * strip_bytes + offset, length))
         }
         _ => {
-            let strip = own_strip(chunks, strip.strip(position), label);
+            let strip = local_strip(chunks, strip.strip(position), label);
             strip.filter(|strip| offset + len <= strip.length).map(|strip| (strip, offset, strip.length))
         }
     };

@@ -4,11 +4,11 @@
 //! The primary also answers writes and truncations. It changes nothing: a write of existing bytes makes it ask the masters
 //! for replicas, and the client repeats the write until these take over.
 
-use super::gather::own_strip;
+use super::gather::local_strip;
 use crate::chunks::Chunks;
 use crate::context::{ClientRequest, Context};
 use crate::io::QueryKind;
-use crate::replica::remembered_answer;
+use crate::replica::cached_reply;
 use crate::store::state::ChunkState;
 use common::limits::CHUNK_WAITING_MAX;
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
@@ -20,9 +20,9 @@ use std::num::NonZeroU32;
 /// A pending query to the masters, and the client requests that arrived before it was sent and wait for its
 /// response.
 #[derive(Clone, Debug)]
-struct Question {
+struct PendingQuery {
     number: NonZeroU32,
-    asked_for: Vec<ClientRequest>,
+    waiting: Vec<ClientRequest>,
     /// Requests that arrived after the query was sent, and need a new query.
     postponed: Vec<ClientRequest>,
 }
@@ -33,7 +33,7 @@ pub(super) struct Memberships {
     /// The lease under which the masters confirmed `configs`.
     session: SessionId,
     configs: BTreeMap<ChunkHandle, CodedConfig>,
-    questions: BTreeMap<ChunkHandle, Question>,
+    queries: BTreeMap<ChunkHandle, PendingQuery>,
 }
 
 impl Memberships {
@@ -41,18 +41,18 @@ impl Memberships {
     pub fn get(&self, handle: ChunkHandle, epoch: Epoch, cx: &Context) -> Option<&CodedConfig> {
         self.configs
             .get(&handle)
-            .filter(|config| epoch <= config.epoch && cx.in_session() == Some(self.session))
+            .filter(|config| epoch <= config.epoch && cx.current_lease() == Some(self.session))
     }
 
     /// The masters have sent a configuration in the present lease. Returns whether this store serves the chunk.
     pub fn confirm(&mut self, config: CodedConfig, cx: &Context) -> bool {
-        let Some(session) = cx.in_session() else { return false };
+        let Some(session) = cx.current_lease() else { return false };
         if std::mem::replace(&mut self.session, session) != session {
             self.configs.clear();
         }
         let handle = config.handle;
         // The answer may be older than a removal that has overtaken it.
-        let is_outdated = handle.strips().any(|strip| cx.tombstones.of(strip) > config.epoch)
+        let is_outdated = handle.strips().any(|strip| cx.tombstones.min_epoch(strip) > config.epoch)
             || self.configs.get(&handle).is_some_and(|known| known.epoch > config.epoch);
         if is_outdated || !config.is_sound() {
             return false;
@@ -81,7 +81,7 @@ impl Memberships {
         cx: &mut Context,
     ) {
         let (is_primary, length) = (config.primary == cx.id, config.length);
-        let reply = match (&request.msg, own_member_strip(config, chunks, cx)) {
+        let reply = match (&request.msg, assigned_strip(config, chunks, cx)) {
             (ClientChunk::Push { .. } | ClientChunk::Read { .. } | ClientChunk::ReadStrip { .. }, _) => {
                 unreachable!("they are answered elsewhere")
             }
@@ -101,14 +101,14 @@ impl Memberships {
             (ClientChunk::Fork { .. }, _) => Err(Code::BadArgument),
             // Check with the masters: the chunk may be replicated again, with a primary that does not know of
             // the truncation.
-            (ClientChunk::Truncated { .. }, _) => return self.ask_for(request, cx),
+            (ClientChunk::Truncated { .. }, _) => return self.park_for_query(request, cx),
             (ClientChunk::Write { request: id, offset, len, create, .. }, Some(strip)) => {
-                match (remembered_answer(strip, *id, config.code.parity() + 1), offset) {
+                match (cached_reply(strip, *id, config.code.parity() + 1), offset) {
                     (Some(answer), _) => answer,
                     (None, None) => Err(Code::Sealed),
                     (None, Some(at)) if at + u64::from(*len) > length => Err(Code::BeyondEnd),
                     (None, _) if create.as_ref().is_some_and(|c| c.sealed.is_none()) => Err(Code::Sealed),
-                    (None, _) => return self.ask_for(request, cx),
+                    (None, _) => return self.park_for_query(request, cx),
                 }
             }
         };
@@ -118,26 +118,24 @@ impl Memberships {
         }
     }
 
-    fn ask_for(&mut self, request: ClientRequest, cx: &mut Context) {
-        match self.questions.get_mut(&request.handle()) {
-            Some(question) if question.postponed.len() >= CHUNK_WAITING_MAX => {
-                cx.refuse(&request, Code::Busy)
-            }
-            Some(question) => question.postponed.push(request),
-            None => self.ask(request.handle(), vec![request], cx),
+    fn park_for_query(&mut self, request: ClientRequest, cx: &mut Context) {
+        match self.queries.get_mut(&request.handle()) {
+            Some(query) if query.postponed.len() >= CHUNK_WAITING_MAX => cx.refuse(&request, Code::Busy),
+            Some(query) => query.postponed.push(request),
+            None => self.send_query(request.handle(), vec![request], cx),
         }
     }
 
-    fn ask(&mut self, handle: ChunkHandle, asked_for: Vec<ClientRequest>, cx: &mut Context) {
+    fn send_query(&mut self, handle: ChunkHandle, waiting: Vec<ClientRequest>, cx: &mut Context) {
         let Some(config) = self.get(handle, Epoch(0), cx) else {
-            return asked_for.iter().for_each(|request| cx.refuse(request, Code::Reconfiguring));
+            return waiting.iter().for_each(|request| cx.refuse(request, Code::Reconfiguring));
         };
-        let kind = match asked_for.iter().any(|request| matches!(request.msg, ClientChunk::Write { .. })) {
+        let kind = match waiting.iter().any(|request| matches!(request.msg, ClientChunk::Write { .. })) {
             true => QueryKind::Uncode { epoch: config.epoch },
             false => QueryKind::ConfirmCoded,
         };
         let number = cx.send_query(handle, kind);
-        self.questions.insert(handle, Question { number, asked_for, postponed: vec![] });
+        self.queries.insert(handle, PendingQuery { number, waiting, postponed: vec![] });
     }
 
     /// The masters have answered a query. `StaleEpoch` means that the chunk has replicas again.
@@ -148,18 +146,18 @@ impl Memberships {
         answer: Result<CodedConfig, Refusal>,
         cx: &mut Context,
     ) {
-        if self.questions.get(&handle).is_none_or(|question| question.number != number) {
+        if self.queries.get(&handle).is_none_or(|query| query.number != number) {
             return;
         }
-        let Question { asked_for, postponed, .. } =
-            self.questions.remove(&handle).expect("it was just found");
+        let PendingQuery { waiting, postponed, .. } =
+            self.queries.remove(&handle).expect("it was just found");
         let is_current = !cx.query_numbers.is_of_earlier_lease(number) && self.configs.contains_key(&handle);
         match &answer {
             Ok(config) if is_current => _ = self.confirm(config.clone(), cx),
             Err(refusal) if refusal.code == Code::StaleEpoch => _ = self.configs.remove(&handle),
             _ => {}
         }
-        for request in asked_for {
+        for request in waiting {
             match (&request.msg, &answer) {
                 // Replicas that the chunk gets later begin with the length that the masters have now.
                 (ClientChunk::Truncated { .. }, Ok(config)) => {
@@ -172,17 +170,17 @@ impl Memberships {
             }
         }
         if !postponed.is_empty() {
-            self.ask(handle, postponed, cx);
+            self.send_query(handle, postponed, cx);
         }
     }
 }
 
 /// The strip that a configuration names on this store, if it is here.
-pub(super) fn own_member_strip<'a>(
+pub(super) fn assigned_strip<'a>(
     config: &CodedConfig,
     chunks: &'a Chunks,
     cx: &Context,
 ) -> Option<&'a ChunkState> {
     let position = config.stores.iter().position(|store| *store == cx.id)?;
-    own_strip(chunks, config.handle.strip(position), config.label)
+    local_strip(chunks, config.handle.strip(position), config.label)
 }

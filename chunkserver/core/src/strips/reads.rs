@@ -3,7 +3,7 @@
 //!
 //! An audit reads the strips themselves, each from its own store.
 
-use super::gather::{GatherFor, Gathered, Gathers, Sources, StripRange, own_strip};
+use super::gather::{GatherFor, Gathered, Gathers, Sources, StripRange, local_strip};
 use crate::chunks::Chunks;
 use crate::context::{Context, ReplyTo, refused};
 use crate::io::Output;
@@ -39,14 +39,14 @@ struct Read {
 
 /// A read that waits for this store's own strip.
 #[derive(Clone, Debug)]
-struct OwnRead {
+struct LocalStripRead {
     reply_to: ReplyTo,
 }
 
-impl OwnRead {
+impl LocalStripRead {
     fn answer(self, Gathered { range, result, .. }: Gathered, cx: &mut Context) {
         let (piece, data) = match result {
-            Ok(parts) => parts.wanted(range),
+            Ok(parts) => parts.into_range(range),
             Err(code) => {
                 // Report a timeout as `Busy`, so that a slow disk is not mistaken for a damaged strip.
                 let code = if code == Code::Corrupt { code } else { Code::Busy };
@@ -61,7 +61,7 @@ impl OwnRead {
 #[derive(Clone, Debug)]
 enum Waiting {
     Chunk(Read),
-    OwnStrip(OwnRead),
+    OwnStrip(LocalStripRead),
 }
 
 #[derive(Clone, Debug, Default)]
@@ -86,7 +86,7 @@ impl ClientReads {
     }
 
     /// Begins a read of this store's strip.
-    pub fn begin_own(
+    pub fn begin_local_strip(
         &mut self,
         ReadRequest { reply_to, offset, len }: ReadRequest,
         config: &CodedConfig,
@@ -104,12 +104,12 @@ impl ClientReads {
         }
         let position = stores.iter().position(|store| *store == cx.id).expect("it is a member");
         let range = StripRange { code, strip: handle.strip(position), label, offset: offset as u32, len };
-        if own_strip(chunks, range.strip, label).is_none() {
+        if local_strip(chunks, range.strip, label).is_none() {
             return cx.reply(reply_to, refused(Code::Corrupt, handle));
         }
         let number = cx.store.next_nonce();
         gathers.begin(range, Sources::Only(cx.id), GatherFor::Client(number), chunks, cx);
-        self.0.insert(number, Waiting::OwnStrip(OwnRead { reply_to }));
+        self.0.insert(number, Waiting::OwnStrip(LocalStripRead { reply_to }));
     }
 
     /// Requests the next range, or answers the client.
@@ -130,7 +130,7 @@ impl ClientReads {
         let end = (at + read.left.len() as u32).next_multiple_of(BLOCK).min(strip_bytes);
         let len = (end - offset).min(PIECE_BYTES_MAX as u32);
         let range = StripRange { code, strip: handle.strip(position as usize), label, offset, len };
-        let sources = Sources::Stores { stores: stores.clone(), doubted: vec![] };
+        let sources = Sources::Stores { stores: stores.clone(), suspected: vec![] };
         gathers.begin(range, sources, GatherFor::Client(number), chunks, cx);
         self.0.insert(number, Waiting::Chunk(read));
     }
@@ -149,7 +149,7 @@ impl ClientReads {
         };
         let Gathered { range, result, .. } = gathered;
         let (piece, data) = match result {
-            Ok(parts) => parts.wanted(range),
+            Ok(parts) => parts.into_range(range),
             Err(_) => {
                 let (handle, code) = (read.config.handle, range.code);
                 let (parity, strips) = (code.parity(), code.strips());

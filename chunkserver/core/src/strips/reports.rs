@@ -7,7 +7,7 @@ use common::{ChunkHandle, Epoch, Span, Time};
 use std::collections::BTreeMap;
 
 /// Least time between two equal reports.
-const AGAIN: Span = Span::from_ms(500);
+const REPORT_INTERVAL: Span = Span::from_ms(500);
 
 /// A chunk with the result of its job, or a missing strip with `None`.
 type ReportKey = (ChunkHandle, Option<(Epoch, JobReport)>);
@@ -29,7 +29,7 @@ impl Reports {
 
     fn send(&mut self, key: ReportKey, cx: &mut Context) {
         let (handle, of_job) = key;
-        if self.0.get(&key).is_none_or(|sent| cx.now.since(*sent) >= AGAIN) {
+        if self.0.get(&key).is_none_or(|sent| cx.now.since(*sent) >= REPORT_INTERVAL) {
             self.0.insert(key, cx.now);
             let kind =
                 of_job.map_or(QueryKind::StripMissing, |(epoch, report)| QueryKind::Job { epoch, report });
@@ -38,6 +38,6 @@ impl Reports {
     }
 
     pub fn forget_old(&mut self, now: Time) {
-        self.0.retain(|_, sent| now.since(*sent) < AGAIN);
+        self.0.retain(|_, sent| now.since(*sent) < REPORT_INTERVAL);
     }
 }

@@ -15,7 +15,7 @@
 use crate::chunks::Chunks;
 use crate::context::Context;
 use crate::io::FileRef;
-use crate::store::checkpoint::{Written, checkpoint_block};
+use crate::store::checkpoint::{CheckpointFile, checkpoint_block};
 use crate::store::crc::PageKey;
 use crate::store::format::{
     CHECKPOINT_BLOCK_BYTES, CHECKPOINT_HEAD_BYTES, CheckpointEntry, FormatVersion, PAGE_PAIR_BYTES, Page,
@@ -32,7 +32,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// Start a checkpoint when it would free this many eighths of the ring.
-const DUE_EIGHTHS: u64 = 2;
+const TRIGGER_LOG_EIGHTHS: u64 = 2;
 /// If nothing was logged for this long, in milliseconds, write everything back: clients on this host cannot
 /// read the store's files directly while data is in the log. Do not start sooner, since until then new small
 /// files are read from memory.
@@ -41,7 +41,7 @@ const QUIET_MS: u64 = 5000;
 const QUIET_BYTES: u64 = 1024 * 1024;
 /// A checkpoint that frees space writes back at full speed if less than this part of the ring is in use. Otherwise
 /// clients come first, which can take seconds.
-const UNPACED_PARTS: u64 = 32;
+const UNPACED_LOG_DIVISOR: u64 = 32;
 /// Maximum number of tombstones in one entry.
 const TOMBSTONES_PER_ENTRY: usize = 4096;
 
@@ -73,18 +73,18 @@ enum CheckpointPhase {
 pub(crate) struct Checkpoint {
     phase: CheckpointPhase,
     /// A checkpoint was requested. The value says whether it defragments.
-    wanted: Option<bool>,
+    requested: Option<bool>,
     /// The log's head, and when it last moved.
     quiet: (u64, Time),
     /// The log's head when the last checkpoint after a quiet time began.
-    quieted: u64,
+    last_quiet_head: u64,
     pub write_back: WriteBack,
     /// Sequence number of the last durable checkpoint.
     sequence: u64,
     /// Number of disk operations in progress.
     pending: usize,
     /// The content of each of the two checkpoint files, if this process has written it.
-    written: [Option<Written>; 2],
+    written: [Option<CheckpointFile>; 2],
     /// The frozen content: the log position, the entries to write before those of the next chunk, the
     /// tombstones.
     position: u64,
@@ -92,7 +92,7 @@ pub(crate) struct Checkpoint {
     tombstones: VecDeque<(ChunkHandle, Epoch)>,
     horizon: Option<ChunkHandle>,
     /// The checkpoint that precedes this one in its file, and the number of the next block.
-    after: Option<Written>,
+    after: Option<CheckpointFile>,
     next_block: u32,
 }
 
@@ -135,35 +135,42 @@ impl Checkpoint {
     }
 
     pub fn is_idle(&self) -> bool {
-        matches!(self.phase, CheckpointPhase::Idle) && self.wanted.is_none()
+        matches!(self.phase, CheckpointPhase::Idle) && self.requested.is_none()
     }
 
     /// Requests a checkpoint, with or without defragmentation.
     pub(super) fn request(&mut self, defragments: bool) {
-        self.wanted = Some(defragments);
+        self.requested = Some(defragments);
     }
 
     /// Starts a write-back, and a checkpoint with it, if that is due. Returns whether it did.
     fn begin(&mut self, mover: &mut Mover, chunks: &Chunks, cx: &mut Context) -> bool {
         let is_quiet = self.is_quiet(&mover.defrag, cx);
-        let is_long = cx.store.log.used() > cx.store.log.capacity() / 8 * DUE_EIGHTHS;
-        let compacts =
-            !is_long && self.wanted.is_none() && mover.compaction.advance(mover.holds_blocks(), chunks, cx);
-        let is_due =
-            is_long || cx.tombstones.are_many() || mover.is_overdue(cx.now) || mover.trims.needs_checkpoint();
-        let with_checkpoint = is_quiet || is_due || compacts || self.wanted.is_some();
+        let is_long = cx.store.log.used() > cx.store.log.capacity() / 8 * TRIGGER_LOG_EIGHTHS;
+        let compacts = !is_long
+            && self.requested.is_none()
+            && mover.compaction.advance(mover.holds_blocks(), chunks, cx);
+        let is_due = is_long
+            || cx.tombstones.needs_pruning()
+            || mover.is_overdue(cx.now)
+            || mover.trims.needs_checkpoint();
+        let with_checkpoint = is_quiet || is_due || compacts || self.requested.is_some();
         if !with_checkpoint && !self.write_back.is_due(cx) {
             return false;
         }
         self.write_back.begin(cx);
         let inline = chunks_to_write_back(&mut mover.defrag, chunks);
         let frees_space = compacts || !is_long && mover.trims.needs_checkpoint();
-        let paced = !is_quiet && self.wanted.is_none() && (!frees_space || is_much(&inline, cx));
+        let paced = !is_quiet && self.requested.is_none() && (!frees_space || has_large_backlog(&inline, cx));
         if with_checkpoint {
-            if self.wanted == Some(false) {
+            if self.requested == Some(false) {
                 mover.stop();
             }
-            match self.wanted.take().unwrap_or(!compacts && (is_quiet || mover.defrag.is_light(cx.now))) {
+            match self
+                .requested
+                .take()
+                .unwrap_or(!compacts && (is_quiet || mover.defrag.is_load_light(cx.now)))
+            {
                 true => mover.begin_defragmentation(chunks, cx),
                 false => mover.defrag.skip(cx.now),
             }
@@ -172,7 +179,7 @@ impl Checkpoint {
             }
             // Even if nothing was logged since the last checkpoint, there may be data to write back:
             // writes that were not committed then may be by now, and a commit need not be logged.
-            if inline.is_empty() && !cx.store.log_moved() && !mover.has_work() {
+            if inline.is_empty() && !cx.store.has_unsaved_log() && !mover.has_work() {
                 return false;
             }
         }
@@ -195,7 +202,7 @@ impl Checkpoint {
                     }
                 }
                 &mut CheckpointPhase::WritingBack { with_checkpoint, paced } => {
-                    match self.write_back.drive(paced && self.wanted.is_none(), chunks, cx) {
+                    match self.write_back.drive(paced && self.requested.is_none(), chunks, cx) {
                         false => return,
                         true if !with_checkpoint => self.phase = CheckpointPhase::Idle,
                         true if mover.has_moves() => self.phase = CheckpointPhase::Moving,
@@ -208,7 +215,7 @@ impl Checkpoint {
                     }
                     // Write back the small writes that arrived during the moves.
                     let inline = chunks_to_write_back(&mut mover.defrag, chunks);
-                    let paced = mover.compaction.is_at_work() && is_much(&inline, cx);
+                    let paced = mover.compaction.is_running() && has_large_backlog(&inline, cx);
                     if paced {
                         self.write_back.begin(cx);
                     }
@@ -266,9 +273,9 @@ impl Checkpoint {
         if cx.now.since(self.quiet.1) < Span::from_ms(QUIET_MS) {
             return false;
         }
-        let is_first = self.quieted != head && cx.store.log.used() > QUIET_BYTES;
+        let is_first = self.last_quiet_head != head && cx.store.log.used() > QUIET_BYTES;
         if is_first {
-            self.quieted = head;
+            self.last_quiet_head = head;
         }
         is_first || defrag.is_due(cx.now)
     }
@@ -283,7 +290,7 @@ impl Checkpoint {
         // the mover has given up. These may be reused only when no checkpoint refers to them, or
         // recovery could go back to such a one if newer ones are damaged. So write a full checkpoint, which
         // replaces the file.
-        let after = self.written[file].filter(|w| !w.is_long() && !mover.holds_blocks());
+        let after = self.written[file].filter(|w| !w.needs_rewrite() && !mover.holds_blocks());
         chunks.freeze(file, after.is_none());
         self.position = cx.store.log.head();
         self.push(&CheckpointEntry::Head {
@@ -292,10 +299,10 @@ impl Checkpoint {
             store_tag: cx.store.config().tag,
             segments: cx.store.alloc.segments(),
         });
-        let (by, since) = (cx.store.config().incarnation, after.map(|w| w.sequence));
-        self.push(&CheckpointEntry::Written { by, since });
-        let corrupt = cx.lists.corrupt.iter().chain(&cx.lists.corrupt_before);
-        let notes = corrupt.filter_map(|&handle| Some((handle, chunks.get(handle)?.corruption_note()?)));
+        let (incarnation, since) = (cx.store.config().incarnation, after.map(|w| w.sequence));
+        self.push(&CheckpointEntry::Written { incarnation, since });
+        let corrupt = cx.lists.corrupt.iter().chain(&cx.lists.corrupt_before_restart);
+        let notes = corrupt.filter_map(|&handle| Some((handle, chunks.get(handle)?.corruption_marker()?)));
         self.tombstones = cx.tombstones.all().chain(notes).collect();
         self.horizon = Some(cx.tombstones.horizon());
         self.after = after;
@@ -310,7 +317,7 @@ impl Checkpoint {
         let twin = page.version % 2 * BLOCK_BYTES as u64;
         let offset = key.1 as u64 * PAGE_PAIR_BYTES + twin;
         let data = page.encode().into();
-        cx.store.crcs.loaded(key, page);
+        cx.store.crcs.cache_page(key, page);
         cx.store.checkpoint_write(FileRef::Extents(key.0), offset, data, &mut cx.out);
     }
 
@@ -345,12 +352,12 @@ impl Checkpoint {
                 self.pending = 0;
                 let (file, sequence) = (self.file(), self.sequence + 1);
                 let Checkpoint { after, next_block, .. } = *self;
-                self.written[file] = Some(Written::after(after, sequence, next_block));
+                self.written[file] = Some(CheckpointFile::after(after, sequence, next_block));
                 self.sequence = sequence;
-                cx.store.checkpoint_counts(self.position);
-                let frees_trimmed = mover.trims.checkpoint_counts();
-                let frees_victims = mover.compaction.has_blocks_of_older();
-                let free = mover.checkpoint_counts(cx.now);
+                cx.store.on_checkpoint_durable(self.position);
+                let frees_trimmed = mover.trims.on_checkpoint_durable();
+                let frees_victims = mover.compaction.has_pinned_blocks();
+                let free = mover.on_checkpoint_durable(cx.now);
                 match frees_victims || frees_trimmed {
                     // With this record, a copy of the directory is refused if its checkpoints or its log are from
                     // before the moves. It would have other chunks' data under valid checksums.
@@ -365,7 +372,7 @@ impl Checkpoint {
 
     /// Step 5: writes the next block of the checkpoint.
     fn write_index_block(&mut self, chunks: &mut Chunks, cx: &mut Context) {
-        const ROOM: usize = CHECKPOINT_BLOCK_BYTES - CHECKPOINT_HEAD_BYTES;
+        const BODY_BYTES: usize = CHECKPOINT_BLOCK_BYTES - CHECKPOINT_HEAD_BYTES;
         let mut entries: Vec<Vec<u8>> = vec![];
         let mut bytes = 0;
         let mut last = false;
@@ -374,8 +381,8 @@ impl Checkpoint {
                 last = true;
                 break;
             };
-            assert!(entry.len() + 4 <= ROOM, "an entry of {} bytes is too long", entry.len());
-            if bytes + entry.len() + 4 > ROOM {
+            assert!(entry.len() + 4 <= BODY_BYTES, "an entry of {} bytes is too long", entry.len());
+            if bytes + entry.len() + 4 > BODY_BYTES {
                 self.entries.push_front(entry);
                 break;
             }
@@ -397,16 +404,16 @@ impl Checkpoint {
 }
 
 /// Whether these chunks may have much data to write back.
-fn is_much(inline: &VecDeque<ChunkHandle>, cx: &Context) -> bool {
-    !inline.is_empty() && cx.store.log.used() > cx.store.log.capacity() / UNPACED_PARTS
+fn has_large_backlog(inline: &VecDeque<ChunkHandle>, cx: &Context) -> bool {
+    !inline.is_empty() && cx.store.log.used() > cx.store.log.capacity() / UNPACED_LOG_DIVISOR
 }
 
 /// The chunks with data that must be written back. Only chunks that have changed can have such data, or
 /// have become fragmented.
 fn chunks_to_write_back(defrag: &mut Defrag, chunks: &Chunks) -> VecDeque<ChunkHandle> {
     let mut inline = VecDeque::new();
-    for chunk in chunks.unwritten() {
-        defrag.look_at(chunk.handle(), &chunk.state);
+    for chunk in chunks.dirty() {
+        defrag.track_if_fragmented(chunk.handle(), &chunk.state);
         if chunk.state.extents.has_inline() {
             inline.push_back(chunk.handle());
         }

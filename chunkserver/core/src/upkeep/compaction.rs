@@ -17,7 +17,7 @@ pub(super) use holders::LiveRun;
 use crate::chunks::Chunks;
 use crate::context::{Context, Timer};
 use crate::store::alloc::Blocks;
-use crate::upkeep::mover::AGAIN;
+use crate::upkeep::mover::RETRY_PAUSE;
 use common::limits::{BLOCK_BYTES, PIECE_BYTES_MAX, WRITE_BYTES_MAX};
 use common::{Span, Time};
 use holders::Holders;
@@ -28,17 +28,17 @@ use survey::{Goal, Plan, Survey};
 const STRANDED_BYTES_MIN: u64 = 4 << 20;
 /// A round begins if more than this part of all free space is stranded: a sixteenth, or a quarter while clients write. It
 /// aims at half of that.
-const STRANDED_PARTS: u64 = 16;
-const STRANDED_PARTS_BUSY: u64 = 4;
+const STRANDED_DIVISOR: u64 = 16;
+const STRANDED_DIVISOR_BUSY: u64 = 4;
 /// Clients that write more than this many bytes per second keep the store busy.
 const BUSY_BYTES_PER_S: u64 = 1 << 20;
 /// Interval between samples of the clients' activity while compaction has something to gain. Also the pause
 /// after an interrupted checkpoint, so that a copy or a shutdown finds a moment without one.
-const LOOK_EVERY: Span = Span::from_ms(1000);
+const SAMPLE_INTERVAL: Span = Span::from_ms(1000);
 /// A round is postponed while used space shrinks by more than 1/32 of the stranded bytes between two samples,
-/// since it would move data that is about to be deleted. It waits at most `DELETIONS_AWAITED`.
-const DELETED_PARTS: u64 = 32;
-const DELETIONS_AWAITED: Span = Span::from_ms(20_000);
+/// since it would move data that is about to be deleted. It waits at most `DELETION_WAIT_MAX`.
+const DELETED_DIVISOR: u64 = 32;
+const DELETION_WAIT_MAX: Span = Span::from_ms(20_000);
 /// Pause between two steps of a survey or scan.
 const STEP_PAUSE: Span = Span::from_ms(1);
 /// Pause after a round, in which reads of the old blocks end, so that these are free.
@@ -48,7 +48,7 @@ const BATCH_BLOCKS_MAX: u32 = (PIECE_BYTES_MAX / BLOCK_BYTES) as u32;
 
 /// A sample of the store's usage, taken while compaction has something to gain.
 #[derive(Clone, Copy, Debug)]
-struct Look {
+struct UsageSample {
     at: Time,
     /// Since when compaction has had something to gain.
     since: Time,
@@ -58,21 +58,21 @@ struct Look {
 
 /// A round for a goal that achieved little or nothing.
 #[derive(Clone, Copy, Debug)]
-struct Setback {
+struct FailedRound {
     goal: Goal,
     at: Time,
 }
 
-impl Setback {
+impl FailedRound {
     /// Whether a round for this goal would only fail again: little time has passed, and little has changed.
-    fn discourages(&self, goal: Goal, now: Time) -> bool {
+    fn would_repeat(&self, goal: Goal, now: Time) -> bool {
         let is_same = match (self.goal, goal) {
             (Goal::JoinHoles { stranded: before, .. }, Goal::JoinHoles { stranded, .. }) => {
                 before.abs_diff(stranded) < (before / 8).max(WRITE_BYTES_MAX as u64)
             }
             (before, goal) => before == goal,
         };
-        is_same && now.since(self.at) < AGAIN
+        is_same && now.since(self.at) < RETRY_PAUSE
     }
 }
 
@@ -90,7 +90,7 @@ struct Round {
 
 impl Round {
     /// The next free blocks for a batch.
-    fn next_room(&mut self, cx: &Context) -> Option<Blocks> {
+    fn next_target(&mut self, cx: &Context) -> Option<Blocks> {
         loop {
             if let Some(free) = cx.store.alloc.free_within(*self.destinations.front()?).next() {
                 return Some(Blocks { count: free.count.min(BATCH_BLOCKS_MAX), ..free });
@@ -101,7 +101,7 @@ impl Round {
 
     /// The next data to move, and the blocks that were allocated for it. `None` if data or space has run out.
     fn next_runs(&mut self, chunks: &Chunks, cx: &mut Context) -> Option<(Vec<LiveRun>, Blocks)> {
-        let free = self.next_room(cx)?;
+        let free = self.next_target(cx)?;
         // Do not move these chunks: the log has, or will get, a record with all their extents, whose replay
         // would restore the old locations.
         let pinned: BTreeSet<_> = cx.store.installing().chain(cx.lists.copy_bases.iter().copied()).collect();
@@ -112,8 +112,8 @@ impl Round {
             count += run.bytes().div_ceil(BLOCK_BYTES as u32);
             runs.push(run);
         }
-        let room = Blocks { count, ..free };
-        (count > 0 && cx.store.take_exactly(room)).then_some((runs, room))
+        let target = Blocks { count, ..free };
+        (count > 0 && cx.store.allocate_at(target)).then_some((runs, target))
     }
 }
 
@@ -133,12 +133,12 @@ pub(crate) struct Compaction {
     /// Earliest time of the next step.
     next: Time,
     /// The latest sample. `None` while there is nothing to gain.
-    look: Option<Look>,
+    sample: Option<UsageSample>,
     /// The last unsuccessful round for each kind of goal.
-    setbacks: Vec<Setback>,
+    failed_rounds: Vec<FailedRound>,
     /// Bytes that the current checkpoint has vacated, and bytes that the previous checkpoint vacated.
-    given_up_bytes: u64,
-    of_older_bytes: u64,
+    vacated_bytes: u64,
+    pinned_bytes: u64,
     /// Pause after the current checkpoint, because a copy or a shutdown waits for checkpoints to end.
     is_interrupted: bool,
 }
@@ -146,36 +146,36 @@ pub(crate) struct Compaction {
 impl Compaction {
     /// Begins a round whatever it gains, unless one is in progress.
     pub fn force(&mut self, cx: &Context) {
-        if !self.is_at_work() {
+        if !self.is_running() {
             self.phase = Phase::Surveying(Box::new(Survey::new(Goal::Any, &cx.store)));
             self.next = cx.now;
         }
     }
 
     /// Whether a round is in progress.
-    pub fn is_at_work(&self) -> bool {
+    pub fn is_running(&self) -> bool {
         !matches!(self.phase, Phase::Idle)
     }
 
     /// Makes a pause after the next checkpoint.
     pub(super) fn interrupt(&mut self) {
-        self.is_interrupted = self.is_at_work();
+        self.is_interrupted = self.is_running();
     }
 
     /// Bytes of old blocks that are free within two checkpoints.
     pub fn freeing_bytes(&self) -> u64 {
-        self.given_up_bytes + self.of_older_bytes
+        self.vacated_bytes + self.pinned_bytes
     }
 
     /// Whether the last checkpoint has moved blocks, which the next one frees.
-    pub(super) fn has_blocks_of_older(&self) -> bool {
-        self.of_older_bytes > 0
+    pub(super) fn has_pinned_blocks(&self) -> bool {
+        self.pinned_bytes > 0
     }
 
-    pub(super) fn checkpoint_counts(&mut self, now: Time) {
-        self.of_older_bytes = std::mem::take(&mut self.given_up_bytes);
+    pub(super) fn on_checkpoint_durable(&mut self, now: Time) {
+        self.pinned_bytes = std::mem::take(&mut self.vacated_bytes);
         if std::mem::take(&mut self.is_interrupted) {
-            self.next = now + LOOK_EVERY;
+            self.next = now + SAMPLE_INTERVAL;
         }
     }
 
@@ -189,7 +189,7 @@ impl Compaction {
         if cx.now >= self.next {
             self.phase = match std::mem::take(&mut self.phase) {
                 Phase::Idle => {
-                    let survey = self.look(cx).map(|goal| Box::new(Survey::new(goal, &cx.store)));
+                    let survey = self.choose_goal(cx).map(|goal| Box::new(Survey::new(goal, &cx.store)));
                     survey.map_or(Phase::Idle, Phase::Surveying)
                 }
                 Phase::Surveying(survey) => self.survey(survey, cx),
@@ -218,7 +218,7 @@ impl Compaction {
     }
 
     /// The goal for a round, if one is due. Without something to gain, this only compares a few counters.
-    fn look(&mut self, cx: &Context) -> Option<Goal> {
+    fn choose_goal(&mut self, cx: &Context) -> Option<Goal> {
         let (store, now) = (&cx.store, cx.now);
         let (stranded, free) = (store.stranded_bytes(), store.all_free_bytes());
         let join_holes = |parts: u64| {
@@ -227,25 +227,25 @@ impl Compaction {
         };
         let surplus = store.surplus_segments(now);
         let empty_segments = (surplus > 0).then_some(Goal::EmptySegments(surplus));
-        if join_holes(STRANDED_PARTS).or(empty_segments).is_none() {
-            self.look = None;
+        if join_holes(STRANDED_DIVISOR).or(empty_segments).is_none() {
+            self.sample = None;
             return None;
         }
         let (used_bytes, written_bytes) = (store.used_bytes(), cx.counters.written_bytes);
-        let since = self.look.map_or(now, |look| look.since);
-        let before = self.look.replace(Look { at: now, since, used_bytes, written_bytes });
-        self.next = now + LOOK_EVERY;
+        let since = self.sample.map_or(now, |sample| sample.since);
+        let before = self.sample.replace(UsageSample { at: now, since, used_bytes, written_bytes });
+        self.next = now + SAMPLE_INTERVAL;
         let before = before?;
         let deleted = before.used_bytes.saturating_sub(used_bytes);
-        if deleted > stranded / DELETED_PARTS && now.since(since) < DELETIONS_AWAITED {
+        if deleted > stranded / DELETED_DIVISOR && now.since(since) < DELETION_WAIT_MAX {
             return None;
         }
         let elapsed_ms = now.since(before.at).0 / Span::from_ms(1).0;
         let goals = match written_bytes - before.written_bytes > BUSY_BYTES_PER_S * elapsed_ms / 1000 {
-            true => [join_holes(STRANDED_PARTS_BUSY), None],
-            false => [join_holes(STRANDED_PARTS), empty_segments],
+            true => [join_holes(STRANDED_DIVISOR_BUSY), None],
+            false => [join_holes(STRANDED_DIVISOR), empty_segments],
         };
-        let is_promising = |goal: &Goal| !self.setbacks.iter().any(|last| last.discourages(*goal, now));
+        let is_promising = |goal: &Goal| !self.failed_rounds.iter().any(|last| last.would_repeat(*goal, now));
         let goal = goals.into_iter().flatten().find(is_promising)?;
         self.next = now + STEP_PAUSE;
         Some(goal)
@@ -258,17 +258,17 @@ impl Compaction {
         }
         let goal = survey.goal();
         let Some(Plan { victims, destinations, live }) = survey.plan() else {
-            self.note_setback(goal, cx.now);
-            self.next = cx.now + LOOK_EVERY;
+            self.record_failed_round(goal, cx.now);
+            self.next = cx.now + SAMPLE_INTERVAL;
             return Phase::Idle;
         };
         cx.store.alloc.set_victims(victims);
         Phase::Scanning(Round { goal, destinations, holders: Holders::default(), live, moved: 0 })
     }
 
-    fn note_setback(&mut self, goal: Goal, at: Time) {
-        self.setbacks.retain(|last| std::mem::discriminant(&last.goal) != std::mem::discriminant(&goal));
-        self.setbacks.push(Setback { goal, at });
+    fn record_failed_round(&mut self, goal: Goal, at: Time) {
+        self.failed_rounds.retain(|last| std::mem::discriminant(&last.goal) != std::mem::discriminant(&goal));
+        self.failed_rounds.push(FailedRound { goal, at });
     }
 
     /// The next data to move, and the blocks that were allocated for it. `None` ends the moves of the round.
@@ -278,7 +278,7 @@ impl Compaction {
         if runs.is_none() {
             let Round { goal, live, moved, .. } = *round;
             if moved * 2 < live {
-                self.note_setback(goal, cx.now);
+                self.record_failed_round(goal, cx.now);
             }
             self.phase = Phase::Freeing;
         }
@@ -289,7 +289,7 @@ impl Compaction {
     pub(super) fn on_moved(&mut self, blocks: u32, cx: &mut Context) {
         let bytes = u64::from(blocks) * BLOCK_BYTES as u64;
         cx.counters.compacted_bytes += bytes;
-        self.given_up_bytes += bytes;
+        self.vacated_bytes += bytes;
         if let Phase::Moving(round) = &mut self.phase {
             round.moved += u64::from(blocks);
         }

@@ -18,14 +18,14 @@ use common::{ChunkHandle, Span, Time};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Minimum number of adjacent extents that are worth moving together.
-const PLACES_MIN: usize = 8;
+const EXTENTS_MIN: usize = 8;
 /// Examine only chunks whose extents are shorter than this on average, in bytes.
-const MEAN_BYTES: u64 = (PIECE_BYTES_MAX / PLACES_MIN) as u64;
+const MEAN_BYTES: u64 = (PIECE_BYTES_MAX / EXTENTS_MIN) as u64;
 /// Extents of at least this many bytes stay where they are.
 const LONG_BYTES: u32 = (PIECE_BYTES_MAX / 2) as u32;
 /// Clients write little if it took them at least this long to fill the log since the last checkpoint, in
 /// milliseconds. Under a heavier load, data would be fragmented again as fast as it is moved.
-const LIGHT_MS: u64 = 20_000;
+const LIGHT_LOAD_MS: u64 = 20_000;
 
 /// Adjacent extents of a chunk, which become one.
 #[derive(Clone, Debug)]
@@ -51,14 +51,14 @@ impl Fragments {
         (self.handle, parts_of(self.old.clone(), from, to))
     }
 
-    /// Makes the index refer to the copy of the data in `room`, and returns the old blocks. `None` if the data was
+    /// Makes the index refer to the copy of the data in `target`, and returns the old blocks. `None` if the data was
     /// overwritten since it was read.
-    pub fn move_to(&self, room: Blocks, crcs: &[u32], chunks: &mut Chunks) -> Option<Vec<Blocks>> {
+    pub fn move_to(&self, target: Blocks, crcs: &[u32], chunks: &mut Chunks) -> Option<Vec<Blocks>> {
         let (from, to) = self.range();
         let mut replica =
             chunks.open(self.handle).filter(|r| r.chunk.state.extents.range(from, to) == self.old)?;
         let last = self.old.iter().map(|e| e.last).max().expect("at least PLACES_MIN extents are moved");
-        let run = Run { segment: room.segment, block: room.block, len: to - from, crcs: crcs.to_vec() };
+        let run = Run { segment: target.segment, block: target.block, len: to - from, crcs: crcs.to_vec() };
         let freed = replica.chunk.state_mut().extents.put(from, &RecordPlace::Runs(vec![run]), last);
         assert!(freed.shared.is_empty(), "whole extents are replaced");
         Some(freed.free)
@@ -87,7 +87,7 @@ impl Defrag {
     }
 
     /// A chunk has changed, and may be fragmented now.
-    pub fn look_at(&mut self, handle: ChunkHandle, state: &ChunkState) {
+    pub fn track_if_fragmented(&mut self, handle: ChunkHandle, state: &ChunkState) {
         if is_fragmented(state) {
             self.fragmented.insert(handle);
         }
@@ -104,23 +104,23 @@ impl Defrag {
     }
 
     /// Whether clients write so little that a checkpoint can defragment.
-    pub fn is_light(&self, now: Time) -> bool {
-        self.last.is_some_and(|last| now.since(last) >= Span::from_ms(LIGHT_MS))
+    pub fn is_load_light(&self, now: Time) -> bool {
+        self.last.is_some_and(|last| now.since(last) >= Span::from_ms(LIGHT_LOAD_MS))
     }
 
     /// A checkpoint is durable.
-    pub(super) fn checkpoint_counts(&mut self, now: Time) {
+    pub(super) fn on_checkpoint_durable(&mut self, now: Time) {
         self.last = Some(now);
     }
 }
 
 /// Average length of the extents in bytes.
-fn mean(state: &ChunkState) -> u64 {
+fn mean_extent_bytes(state: &ChunkState) -> u64 {
     state.length as u64 / state.extents.count().max(1) as u64
 }
 
 fn is_fragmented(state: &ChunkState) -> bool {
-    state.extents.count() >= PLACES_MIN && mean(state) < MEAN_BYTES
+    state.extents.count() >= EXTENTS_MIN && mean_extent_bytes(state) < MEAN_BYTES
 }
 
 /// The next adjacent extents, from this byte of the chunk on, that are worth moving.
@@ -133,7 +133,7 @@ fn next_fragmented(extents: &Extents, from: u32, alloc: &Alloc) -> Option<Vec<Ex
                 <= PIECE_BYTES_MAX;
         let is_short = extent.len < LONG_BYTES && matches!(extent.location, Location::Disk { .. });
         if !joins || !is_short {
-            if is_worth_it(&found, alloc) {
+            if is_worth_moving(&found, alloc) {
                 return Some(found);
             }
             found.clear();
@@ -142,13 +142,13 @@ fn next_fragmented(extents: &Extents, from: u32, alloc: &Alloc) -> Option<Vec<Ex
             found.push(extent.clone());
         }
     }
-    is_worth_it(&found, alloc).then_some(found)
+    is_worth_moving(&found, alloc).then_some(found)
 }
 
 /// Whether there are enough extents, and moving them frees most of their blocks. Blocks that snapshots or
 /// clones share are not freed.
-fn is_worth_it(extents: &[Extent], alloc: &Alloc) -> bool {
-    if extents.len() < PLACES_MIN {
+fn is_worth_moving(extents: &[Extent], alloc: &Alloc) -> bool {
+    if extents.len() < EXTENTS_MIN {
         return false;
     }
     let mut blocks: BTreeMap<(u32, u32), u32> = BTreeMap::new();
@@ -167,7 +167,7 @@ impl Defrag {
         let mut order = vec![];
         self.fragmented.retain(|handle| {
             let chunk = chunks.get(*handle).filter(|chunk| is_fragmented(&chunk.state));
-            order.extend(chunk.map(|chunk| (mean(&chunk.state), *handle)));
+            order.extend(chunk.map(|chunk| (mean_extent_bytes(&chunk.state), *handle)));
             chunk.is_some()
         });
         order.sort_unstable();

@@ -31,13 +31,13 @@ const PAGE_PAUSE: Span = Span::from_ms(100);
 const IDLE_ROUNDS_MAX: u32 = 20;
 /// Maximum delay before an incomplete inventory is repeated, in seconds. Also the retry interval for masters
 /// too old to list replicas.
-const AGAIN_S: u64 = 60;
+const RETRY_S: u64 = 60;
 /// Maximum number of missing strips that a round reports. The masters rebuild only a few on a store at a time.
 const STRIPS_REPORTED_MAX: usize = 16;
 
 /// The sender, chunk and nonce that match another store's reply to its request.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Answer {
+pub(crate) struct ReplyId {
     pub from: StoreId,
     pub handle: ChunkHandle,
     pub nonce: u64,
@@ -47,23 +47,23 @@ pub(crate) struct Answer {
 #[derive(Clone, Debug)]
 enum Finding {
     /// These replicas have not answered yet. None of the others is ahead.
-    Asked(Vec<StoreId>),
+    Awaiting(Vec<StoreId>),
     /// Another replica is ahead.
     Behind,
 }
 
 /// A replica that is not known to be complete.
 #[derive(Clone, Debug)]
-struct Doubt {
+struct UnverifiedReplica {
     config: ChunkConfig,
     finding: Finding,
 }
 
-impl Doubt {
+impl UnverifiedReplica {
     /// Whether the replica needs another round. Each replica has all acknowledged writes, so one reply is
     /// enough if the other stores are down.
-    fn is_open(&self) -> bool {
-        !matches!(&self.finding, Finding::Asked(silent) if silent.len() + 1 < self.config.members.len())
+    fn is_unresolved(&self) -> bool {
+        !matches!(&self.finding, Finding::Awaiting(silent) if silent.len() + 1 < self.config.members.len())
     }
 }
 
@@ -73,7 +73,7 @@ struct Round {
     nonce: u64,
     until: Time,
     next_page: Option<ChunkHandle>,
-    doubts: BTreeMap<ChunkHandle, Doubt>,
+    unverified: BTreeMap<ChunkHandle, UnverifiedReplica>,
     missing_strips: usize,
 }
 
@@ -82,8 +82,8 @@ enum Step {
     #[default]
     NotBegun,
     /// The page is requested at this time.
-    Ask(Time),
-    Asking,
+    RequestAt(Time),
+    Requested,
     Checking(Round),
 }
 
@@ -94,7 +94,7 @@ struct Page {
     after: ChunkHandle,
     /// The lowest number of unresolved replicas and strips after any round, and the rounds since without
     /// progress.
-    least_open: Option<usize>,
+    min_unresolved: Option<usize>,
     idle_rounds: u32,
 }
 
@@ -110,44 +110,44 @@ impl Inventory {
     /// Begins the first inventory, if that has not happened yet.
     pub fn begin(&mut self, now: Time) {
         if matches!(self.step, Step::NotBegun) {
-            self.step = Step::Ask(now);
+            self.step = Step::RequestAt(now);
         }
     }
 
     /// When `drive` has something to do.
     pub fn due(&self) -> Option<Time> {
         match &self.step {
-            Step::Ask(at) | Step::Checking(Round { until: at, .. }) => Some(*at),
-            Step::NotBegun | Step::Asking => None,
+            Step::RequestAt(at) | Step::Checking(Round { until: at, .. }) => Some(*at),
+            Step::NotBegun | Step::Requested => None,
         }
     }
 
     /// Requests a page or ends a round, if that is due.
     pub fn drive(&mut self, cx: &mut Context) {
         match &self.step {
-            Step::Ask(at) if cx.now < *at => {}
-            Step::Ask(_) if cx.in_session().is_none() => self.step = Step::Ask(cx.now + ROUND),
-            Step::Ask(_) => {
-                self.step = Step::Asking;
+            Step::RequestAt(at) if cx.now < *at => {}
+            Step::RequestAt(_) if cx.current_lease().is_none() => self.step = Step::RequestAt(cx.now + ROUND),
+            Step::RequestAt(_) => {
+                self.step = Step::Requested;
                 cx.send_query(self.page.after, QueryKind::ListCopies);
             }
             Step::Checking(round)
-                if cx.now >= round.until || round.doubts.len() + round.missing_strips == 0 =>
+                if cx.now >= round.until || round.unverified.len() + round.missing_strips == 0 =>
             {
-                let open =
-                    round.missing_strips + round.doubts.values().filter(|doubt| doubt.is_open()).count();
-                self.step = Step::Ask(cx.now + self.end_round(open, round.next_page, cx));
+                let open = round.missing_strips
+                    + round.unverified.values().filter(|replica| replica.is_unresolved()).count();
+                self.step = Step::RequestAt(cx.now + self.end_round(open, round.next_page, cx));
                 self.drive(cx);
             }
-            Step::NotBegun | Step::Asking | Step::Checking(_) => {}
+            Step::NotBegun | Step::Requested | Step::Checking(_) => {}
         }
     }
 
     /// Chooses the page of the next round after one that has left this many replicas and strips unresolved. Returns the pause before it.
     fn end_round(&mut self, open: usize, next_page: Option<ChunkHandle>, cx: &Context) -> Span {
         let page = &mut self.page;
-        match page.least_open.is_none_or(|least| open < least) {
-            true => (page.least_open, page.idle_rounds) = (Some(open), 0),
+        match page.min_unresolved.is_none_or(|least| open < least) {
+            true => (page.min_unresolved, page.idle_rounds) = (Some(open), 0),
             false => page.idle_rounds += 1,
         }
         if open > 0 && page.idle_rounds < IDLE_ROUNDS_MAX {
@@ -158,7 +158,7 @@ impl Inventory {
         if next_page.is_some() {
             return PAGE_PAUSE;
         }
-        let longest = if std::mem::take(&mut self.is_incomplete) { AGAIN_S } else { SCRUB_PERIOD_S };
+        let longest = if std::mem::take(&mut self.is_incomplete) { RETRY_S } else { SCRUB_PERIOD_S };
         Span::from_ms(cx.store.config().scrub_period_s.clamp(1, longest) * 1000)
     }
 
@@ -170,18 +170,18 @@ impl Inventory {
         chunks: &Chunks,
         cx: &mut Context,
     ) {
-        if !matches!(self.step, Step::Asking) || after != self.page.after {
+        if !matches!(self.step, Step::Requested) || after != self.page.after {
             return;
         }
         let CopyList { copies, next: next_page } = match list {
             Ok(list) => list,
             Err(code) => {
-                let pause = if code == Code::BadBody { Span::from_ms(AGAIN_S * 1000) } else { ROUND };
-                self.step = Step::Ask(cx.now + pause);
+                let pause = if code == Code::BadBody { Span::from_ms(RETRY_S * 1000) } else { ROUND };
+                self.step = Step::RequestAt(cx.now + pause);
                 return;
             }
         };
-        let (nonce, mut doubts, mut missing) = (cx.store.next_nonce(), BTreeMap::new(), vec![]);
+        let (nonce, mut unverified, mut missing) = (cx.store.next_nonce(), BTreeMap::new(), vec![]);
         for copy in copies {
             match copy {
                 ListedCopy::Strip { strip, epoch, label } => {
@@ -195,7 +195,8 @@ impl Inventory {
                     for to in &others {
                         cx.send(*to, Peer::AskCommit { handle, epoch: ASK_LAST_RECORD, nonce });
                     }
-                    doubts.insert(handle, Doubt { config, finding: Finding::Asked(others) });
+                    unverified
+                        .insert(handle, UnverifiedReplica { config, finding: Finding::Awaiting(others) });
                 }
                 ListedCopy::Replica(_) => {}
             }
@@ -206,46 +207,46 @@ impl Inventory {
             cx.send_query(*strip, QueryKind::StripMissing);
         }
         let (until, missing_strips) = (cx.now + ROUND, missing.len());
-        self.step = Step::Checking(Round { nonce, until, next_page, doubts, missing_strips });
+        self.step = Step::Checking(Round { nonce, until, next_page, unverified, missing_strips });
     }
 
     /// Applies a reply of the current round to its unverified replica. `resolve` returns whether the replica
     /// is now known to be complete.
     fn on_answer(
         &mut self,
-        answer: Answer,
+        answer: ReplyId,
         cx: &mut Context,
-        resolve: impl FnOnce(&mut Doubt, &mut Context) -> bool,
+        resolve: impl FnOnce(&mut UnverifiedReplica, &mut Context) -> bool,
     ) {
         if let Step::Checking(round) = &mut self.step
             && round.nonce == answer.nonce
-            && let Some(doubt) = round.doubts.get_mut(&answer.handle)
-            && (is_removed_since(answer.handle, doubt.config.epoch, cx) || resolve(doubt, cx))
+            && let Some(replica) = round.unverified.get_mut(&answer.handle)
+            && (is_removed_since(answer.handle, replica.config.epoch, cx) || resolve(replica, cx))
         {
-            round.doubts.remove(&answer.handle);
+            round.unverified.remove(&answer.handle);
         }
     }
 
     /// Compares another replica's last record with the local one.
     pub fn on_last_record(
         &mut self,
-        answer: Answer,
+        answer: ReplyId,
         last: Option<LogPoint>,
         chunks: &mut Chunks,
         cx: &mut Context,
     ) {
-        self.on_answer(answer, cx, |doubt, cx| {
-            let Finding::Asked(silent) = &mut doubt.finding else { return false };
-            let ChunkConfig { handle, epoch, primary, .. } = doubt.config;
+        self.on_answer(answer, cx, |replica, cx| {
+            let Finding::Awaiting(silent) = &mut replica.finding else { return false };
+            let ChunkConfig { handle, epoch, primary, .. } = replica.config;
             if last.unwrap_or_default() <= own_last_record(handle, chunks) {
                 silent.retain(|store| *store != answer.from);
                 return silent.is_empty();
             }
-            doubt.finding = Finding::Behind;
+            replica.finding = Finding::Behind;
             if primary != cx.id {
                 cx.send(primary, Peer::AskCommit { handle, epoch, nonce: answer.nonce });
-            } else if cx.in_session().is_some() {
-                chunks.open_or_placeholder(handle).lead(epoch, cx);
+            } else if cx.current_lease().is_some() {
+                chunks.open_or_placeholder(handle).ensure_primary(epoch, cx);
             }
             false
         });
@@ -253,11 +254,11 @@ impl Inventory {
 
     /// Checks the local replica against the primary's commit point, which every replica of the epoch must
     /// have reached.
-    pub fn on_commit(&mut self, answer: Answer, committed: Serial, chunks: &Chunks, cx: &mut Context) {
-        self.on_answer(answer, cx, |doubt, cx| {
+    pub fn on_commit(&mut self, answer: ReplyId, committed: Serial, chunks: &Chunks, cx: &mut Context) {
+        self.on_answer(answer, cx, |replica, cx| {
             let is_complete = committed <= own_last_record(answer.handle, chunks).1;
             if !is_complete {
-                cx.send_query(answer.handle, QueryKind::ReplicaMissing { epoch: doubt.config.epoch });
+                cx.send_query(answer.handle, QueryKind::ReplicaMissing { epoch: replica.config.epoch });
             }
             is_complete
         });
@@ -265,7 +266,7 @@ impl Inventory {
 }
 
 fn is_removed_since(copy: ChunkHandle, epoch: Epoch, cx: &Context) -> bool {
-    cx.tombstones.of(copy) > epoch
+    cx.tombstones.min_epoch(copy) > epoch
 }
 
 fn others(config: &ChunkConfig, cx: &Context) -> Vec<StoreId> {
@@ -280,7 +281,7 @@ fn own_last_record(handle: ChunkHandle, chunks: &Chunks) -> LogPoint {
 fn needs_comparison(config: &ChunkConfig, chunks: &Chunks, cx: &Context) -> bool {
     let own = chunks.get(config.handle).filter(|own| own.epoch() >= config.epoch);
     let is_complete = own.is_some_and(|own| {
-        !cx.is_older(config.handle)
+        !cx.predates_process(config.handle)
             || own.completeness() == Completeness::Complete
             || own.primary().is_some_and(|primary| primary.is_authoritative(own))
     });

@@ -9,7 +9,7 @@
 use crate::chunks::Chunks;
 use crate::context::{Context, ReadFor, Timer};
 use crate::store::alloc::Blocks;
-use crate::store::read::{Part, ReadResult, one_piece};
+use crate::store::read::{Part, ReadResult, join_pieces};
 use crate::store::{OnWritten, SpaceClass};
 use crate::upkeep::compaction::{Compaction, LiveRun};
 use crate::upkeep::defrag::{Defrag, Fragments};
@@ -22,13 +22,13 @@ use common::{ChunkHandle, Mutant, Span, Time};
 /// checkpoint starts.
 pub(super) const BYTES_MAX: u64 = 256 << 20;
 /// Defragmentation takes at most this part (a quarter) of the free space, since the data exists twice for a while.
-const ROOM_PARTS: u64 = 4;
+const FREE_SPACE_DIVISOR: u64 = 4;
 /// Maximum rate in bytes per second. It protects clients that read the store's files directly, which
 /// `CopyThrottle` does not see.
 const BYTES_PER_S: u64 = 64 << 20;
 /// Pause after an attempt that failed for lack of time or space. Blocks that wait for another checkpoint also
 /// cause one after this time.
-pub(super) const AGAIN: Span = Span::from_ms(60_000);
+pub(super) const RETRY_PAUSE: Span = Span::from_ms(60_000);
 /// Moves end when this many eighths of the log's ring are in use. The rest must last until the index is written, or
 /// new writes would be refused. Compaction ends sooner, since it also runs while clients write much.
 const DEFRAG_EIGHTHS: u64 = 3;
@@ -69,7 +69,7 @@ impl Source {
 #[derive(Clone, Debug)]
 struct Relocation {
     source: Source,
-    room: Blocks,
+    target: Blocks,
     /// The checksums of the data, once it has been read and verified.
     crcs: Option<Vec<u32>>,
 }
@@ -77,7 +77,7 @@ struct Relocation {
 /// Relocations to consecutive blocks, which one disk operation writes.
 #[derive(Clone, Debug)]
 struct Batch {
-    room: Blocks,
+    target: Blocks,
     relocations: Vec<Relocation>,
     /// The data of each relocation, until it is written. It is empty if the read is in progress or has failed.
     data: Vec<Bytes>,
@@ -91,9 +91,9 @@ impl Batch {
         if data.len() == 1 {
             return data.remove(0);
         }
-        let mut all = vec![0; self.room.count as usize * BLOCK_BYTES];
+        let mut all = vec![0; self.target.count as usize * BLOCK_BYTES];
         for (relocation, bytes) in self.relocations.iter().zip(data) {
-            let at = (relocation.room.block - self.room.block) as usize * BLOCK_BYTES;
+            let at = (relocation.target.block - self.target.block) as usize * BLOCK_BYTES;
             all[at..at + bytes.len()].copy_from_slice(&bytes);
         }
         all.into()
@@ -113,33 +113,33 @@ pub(crate) struct Mover {
     /// Data that has been written, and to which the index does not refer yet.
     written: Vec<Relocation>,
     /// Number of bytes that this checkpoint may still move.
-    left: u64,
+    budget_bytes: u64,
     /// When the next data may be read.
     next: Time,
     /// Blocks that this checkpoint vacates, blocks to which only the older checkpoint refers, and since when
     /// there are any of the latter.
-    given_up: Vec<Blocks>,
-    of_older: Vec<Blocks>,
+    vacated: Vec<Blocks>,
+    pinned_blocks: Vec<Blocks>,
     held_since: Option<Time>,
 }
 
 impl Mover {
-    /// The state after recovery. Only the older checkpoint refers to the blocks `of_older`.
-    pub fn recovered(of_older: Vec<Blocks>, chunks: &Chunks) -> Mover {
-        let held_since = (!of_older.is_empty()).then_some(Time(0));
+    /// The state after recovery. Only the older checkpoint refers to the blocks `pinned_blocks`.
+    pub fn recovered(pinned_blocks: Vec<Blocks>, chunks: &Chunks) -> Mover {
+        let held_since = (!pinned_blocks.is_empty()).then_some(Time(0));
         let (defrag, trims) = (Defrag::recovered(chunks), Trims::recovered(chunks));
-        Mover { defrag, trims, of_older, held_since, ..Mover::default() }
+        Mover { defrag, trims, pinned_blocks, held_since, ..Mover::default() }
     }
 
     /// Trims truncated chunks, if that is due. Their blocks wait for checkpoints like those of moved data.
     pub fn trim(&mut self, chunks: &mut Chunks, cx: &Context) {
-        self.given_up.extend(self.trims.run_round(chunks, cx));
+        self.vacated.extend(self.trims.run_round(chunks, cx));
     }
 
     /// Whether there are blocks to which a checkpoint file still refers, although the log does not say what
     /// became of them.
     pub fn holds_blocks(&self) -> bool {
-        !self.given_up.is_empty() || !self.of_older.is_empty()
+        !self.vacated.is_empty() || !self.pinned_blocks.is_empty()
     }
 
     /// Whether this checkpoint may still move data.
@@ -155,37 +155,37 @@ impl Mover {
     /// Returns true if freed blocks have waited for a checkpoint for too long. It then starts even while
     /// clients write.
     pub fn is_overdue(&self, now: Time) -> bool {
-        self.held_since.is_some_and(|since| now.since(since) >= AGAIN)
+        self.held_since.is_some_and(|since| now.since(since) >= RETRY_PAUSE)
     }
 
     /// Stops further moves, so that the checkpoint ends soon and no other follows at once.
     pub fn stop(&mut self) {
-        self.left = 0;
+        self.budget_bytes = 0;
         self.compaction.interrupt();
     }
 
     /// A checkpoint is durable. Returns the blocks to which no checkpoint refers any more.
-    pub fn checkpoint_counts(&mut self, now: Time) -> Vec<Blocks> {
-        let mut free = std::mem::replace(&mut self.of_older, std::mem::take(&mut self.given_up));
+    pub fn on_checkpoint_durable(&mut self, now: Time) -> Vec<Blocks> {
+        let mut free = std::mem::replace(&mut self.pinned_blocks, std::mem::take(&mut self.vacated));
         if Mutant::MovedBlocksFreed.on() {
-            free.append(&mut self.of_older);
+            free.append(&mut self.pinned_blocks);
         }
-        self.held_since = (!self.of_older.is_empty()).then_some(now);
-        self.defrag.checkpoint_counts(now);
-        self.compaction.checkpoint_counts(now);
+        self.held_since = (!self.pinned_blocks.is_empty()).then_some(now);
+        self.defrag.on_checkpoint_durable(now);
+        self.compaction.on_checkpoint_durable(now);
         free
     }
 
     /// Makes the checkpoint that is starting defragment chunks.
     pub fn begin_defragmentation(&mut self, chunks: &Chunks, cx: &Context) {
         self.purpose = self.defrag.begin(chunks).then_some(Purpose::Defragment);
-        self.left = BYTES_MAX.min(cx.store.alloc.roomy_bytes() / ROOM_PARTS);
+        self.budget_bytes = BYTES_MAX.min(cx.store.alloc.long_run_bytes() / FREE_SPACE_DIVISOR);
     }
 
     /// Makes the checkpoint that is starting move data for compaction.
     pub fn begin_compaction(&mut self) {
         self.purpose = self.compaction.has_moves().then_some(Purpose::Compact);
-        self.left = BYTES_MAX;
+        self.budget_bytes = BYTES_MAX;
     }
 
     /// Moves the next data. Returns true if nothing is left, so that the checkpoint can continue.
@@ -195,7 +195,7 @@ impl Mover {
             if purpose == Purpose::Compact {
                 self.update_index(chunks, cx);
             }
-            if self.next > cx.now && self.left > 0 {
+            if self.next > cx.now && self.budget_bytes > 0 {
                 cx.timers.set(self.next, Timer::Move);
                 return false;
             }
@@ -213,54 +213,54 @@ impl Mover {
         let mut due = None;
         if let Some(fragments) = self.defrag.next_fragments(chunks, &cx.store.alloc) {
             let bytes = fragments.bytes().next_multiple_of(BLOCK_BYTES as u32);
-            let has_time = self.left >= bytes as u64 && log_is_within(DEFRAG_EIGHTHS, cx);
-            if let Some(Ok(room)) = has_time.then(|| cx.store.take(bytes, SpaceClass::Normal)) {
-                return self.begin_batch(vec![Source::Fragments(fragments)], room, cx);
+            let has_time = self.budget_bytes >= bytes as u64 && log_is_within(DEFRAG_EIGHTHS, cx);
+            if let Some(Ok(target)) = has_time.then(|| cx.store.take(bytes, SpaceClass::Normal)) {
+                return self.begin_batch(vec![Source::Fragments(fragments)], target, cx);
             }
-            due = Some(cx.now + AGAIN);
+            due = Some(cx.now + RETRY_PAUSE);
         } else if self.defrag.next_chunk() {
             return self.update_index(chunks, cx);
         }
         self.update_index(chunks, cx);
         // The vacated blocks become free only after one more checkpoint.
-        self.defrag.end(if self.given_up.is_empty() { due } else { Some(cx.now) });
+        self.defrag.end(if self.vacated.is_empty() { due } else { Some(cx.now) });
         self.purpose = None;
     }
 
     /// Starts the next batch of moves out of the victim windows. If this checkpoint's budget is used up, the
     /// next one continues.
     fn compact(&mut self, chunks: &Chunks, cx: &mut Context) {
-        let has_time = self.left > 0 && log_is_within(COMPACTION_EIGHTHS, cx);
+        let has_time = self.budget_bytes > 0 && log_is_within(COMPACTION_EIGHTHS, cx);
         match has_time.then(|| self.compaction.next_runs(chunks, cx)).flatten() {
-            Some((runs, room)) => self.begin_batch(runs.into_iter().map(Source::Run).collect(), room, cx),
+            Some((runs, target)) => self.begin_batch(runs.into_iter().map(Source::Run).collect(), target, cx),
             None => self.purpose = None,
         }
     }
 
-    /// Reads data for the blocks `room`, which are allocated. Each source begins with a block of its own.
-    fn begin_batch(&mut self, sources: Vec<Source>, room: Blocks, cx: &mut Context) {
-        let bytes = u64::from(room.count) * BLOCK_BYTES as u64;
-        self.left = self.left.saturating_sub(bytes);
+    /// Reads data for the blocks `target`, which are allocated. Each source begins with a block of its own.
+    fn begin_batch(&mut self, sources: Vec<Source>, target: Blocks, cx: &mut Context) {
+        let bytes = u64::from(target.count) * BLOCK_BYTES as u64;
+        self.budget_bytes = self.budget_bytes.saturating_sub(bytes);
         let least = cx.now + Span(bytes * 1_000_000_000 / BYTES_PER_S);
         self.next = cx.copy_throttle.reserve(cx.now, bytes).max(least);
-        let (mut relocations, mut block) = (vec![], room.block);
+        let (mut relocations, mut block) = (vec![], target.block);
         for (index, source) in sources.into_iter().enumerate() {
             let (handle, parts) = source.parts();
             cx.read(handle, parts, ReadFor::Move(index));
             let count = source.bytes().div_ceil(BLOCK_BYTES as u32);
-            relocations.push(Relocation { source, room: Blocks { block, count, ..room }, crcs: None });
+            relocations.push(Relocation { source, target: Blocks { block, count, ..target }, crcs: None });
             block += count;
         }
-        assert_eq!(block, room.block + room.count, "the sources fill their room");
+        assert_eq!(block, target.block + target.count, "the sources fill their room");
         let reads_left = relocations.len();
-        self.batch = Some(Batch { room, relocations, data: vec![Bytes::new(); reads_left], reads_left });
+        self.batch = Some(Batch { target, relocations, data: vec![Bytes::new(); reads_left], reads_left });
     }
 
     /// The data of the relocation with this index has been read and verified. If that has failed, the data stays where it
     /// is, and the read has reported a corrupt chunk.
     pub fn on_read(&mut self, index: usize, result: ReadResult, cx: &mut Context) {
         let batch = self.batch.as_mut().expect("data is being moved");
-        if let Ok((piece, bytes)) = result.map(one_piece) {
+        if let Ok((piece, bytes)) = result.map(join_pieces) {
             (batch.relocations[index].crcs, batch.data[index]) = (Some(piece.crcs), bytes);
         }
         batch.reads_left -= 1;
@@ -268,9 +268,9 @@ impl Mover {
             return;
         }
         match batch.relocations.iter().any(|relocation| relocation.crcs.is_some()) {
-            true => cx.store.write_piece(batch.room, batch.take_data(), OnWritten::Moved, &mut cx.out),
+            true => cx.store.write_piece(batch.target, batch.take_data(), OnWritten::Moved, &mut cx.out),
             false => {
-                cx.store.free(vec![batch.room]);
+                cx.store.free(vec![batch.target]);
                 self.batch = None;
             }
         }
@@ -284,22 +284,22 @@ impl Mover {
 
     /// Makes the index refer to the new places, except where the data has changed in the meantime.
     fn update_index(&mut self, chunks: &mut Chunks, cx: &mut Context) {
-        for Relocation { source, room, crcs } in std::mem::take(&mut self.written) {
+        for Relocation { source, target, crcs } in std::mem::take(&mut self.written) {
             let left = crcs.as_ref().and_then(|crcs| match &source {
-                Source::Fragments(fragments) => fragments.move_to(room, crcs, chunks),
-                Source::Run(run) => run.move_to(room, chunks, cx),
+                Source::Fragments(fragments) => fragments.move_to(target, crcs, chunks),
+                Source::Run(run) => run.move_to(target, chunks, cx),
             });
             let (Some(crcs), Some(left)) = (crcs, left) else {
-                cx.store.free(vec![room]);
+                cx.store.free(vec![target]);
                 continue;
             };
-            cx.store.crcs.set(room.segment, room.block, &crcs);
-            self.given_up.extend(left);
+            cx.store.crcs.set(target.segment, target.block, &crcs);
+            self.vacated.extend(left);
             match source {
                 Source::Fragments(fragments) => {
                     cx.counters.defragmented_bytes += u64::from(fragments.bytes())
                 }
-                Source::Run(_) => self.compaction.on_moved(room.count, cx),
+                Source::Run(_) => self.compaction.on_moved(target.count, cx),
             }
         }
     }

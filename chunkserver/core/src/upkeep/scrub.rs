@@ -24,9 +24,9 @@ const PAUSE_URGENT_MS: u64 = 20;
 
 /// The checksum of the first bytes of a strip.
 #[derive(Clone, Debug)]
-struct StripSum {
+struct StripChecksum {
     /// The strip, and the epoch in which it was built.
-    of: (ChunkHandle, Epoch),
+    strip_id: (ChunkHandle, Epoch),
     bytes: u32,
     crc: Crc64,
 }
@@ -40,7 +40,7 @@ pub(crate) struct Scrub {
     /// Chunks to read before all others, and the next byte of each.
     urgent: BTreeMap<ChunkHandle, u32>,
     /// The strip that is being read, and the checksum of its bytes so far.
-    strip: Option<StripSum>,
+    strip: Option<StripChecksum>,
     reading: bool,
     /// Size of the read in progress.
     reading_bytes: u32,
@@ -103,20 +103,20 @@ impl Scrub {
         let Some((handle, from)) = next else { return self.end_pass() };
         let mut replica = chunks.open(handle).expect("it was just found");
         if from == 0 {
-            replica.settle_tail(cx);
+            replica.resolve_uncommitted(cx);
         }
         let extents = &replica.chunk.state.extents;
-        let Some((at, end)) = extents.changed(from, Serial(0), PIECE_BYTES_MAX as u32) else {
+        let Some((at, end)) = extents.next_changed_range(from, Serial(0), PIECE_BYTES_MAX as u32) else {
             if self.urgent.contains_key(&handle) {
-                cx.lists.corrupt_before.remove(&handle);
+                cx.lists.corrupt_before_restart.remove(&handle);
             }
             return self.advance(handle, None);
         };
         self.advance(handle, Some(end));
-        let of = (handle, replica.chunk.epoch());
+        let strip_id = (handle, replica.chunk.epoch());
         self.strip = match at {
-            0 if handle.is_strip() => Some(StripSum { of, bytes: 0, crc: Crc64::default() }),
-            _ => self.strip.take().filter(|sum| (sum.of, sum.bytes) == (of, at)),
+            0 if handle.is_strip() => Some(StripChecksum { strip_id, bytes: 0, crc: Crc64::default() }),
+            _ => self.strip.take().filter(|sum| (sum.strip_id, sum.bytes) == (strip_id, at)),
         };
         (self.reading, self.reading_bytes) = (true, end - at);
         cx.read(handle, parts_of(extents.range(at, end), at, end), ReadFor::Scrub);
@@ -147,7 +147,7 @@ impl Scrub {
         let (Some(mut sum), Ok((_, data))) = (self.strip.take(), read) else { return };
         data.iter().for_each(|part| sum.crc.add(part));
         sum.bytes += self.reading_bytes;
-        let (handle, epoch) = sum.of;
+        let (handle, epoch) = sum.strip_id;
         let strip = chunks.get(handle).filter(|strip| strip.epoch() == epoch);
         let Some((label, position)) =
             strip.and_then(|strip| strip.state.label.as_deref()).zip(handle.position())

@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Truncated data stays for this long, so that reads which have begun before the truncation can end.
 const GRACE: Span = Span::from_ms(10_000);
 /// Extra delay of the first round, to batch truncations that follow shortly.
-const GATHERED: Span = Span::from_ms(5000);
+const BATCH_DELAY: Span = Span::from_ms(5000);
 /// Least time between two rounds. Each one costs two checkpoints of the whole index.
 const ROUND_EVERY: Span = Span::from_ms(30_000);
 /// A chunk is not trimmed for fewer bytes than this.
@@ -29,8 +29,8 @@ const BYTES_MIN: u32 = 64 << 10;
 /// Maximum number of chunks that one round trims.
 const ROUND_CHUNKS_MAX: usize = 16_384;
 /// The masters are asked for the lengths of at most this many chunks at a time, and this often.
-const ASKED_MAX: usize = 64;
-const ASK_EVERY: Span = Span::from_ms(100);
+const QUERIES_MAX: usize = 64;
+const QUERY_INTERVAL: Span = Span::from_ms(100);
 
 /// The chunks that may have data beyond their truncated length.
 #[derive(Clone, Debug, Default)]
@@ -47,9 +47,9 @@ pub(crate) struct Trims {
 }
 
 /// Whether trimming the replica to the length `sealed` would free at least `BYTES_MIN`.
-fn is_worth_it(state: &ChunkState, sealed: Option<u64>) -> bool {
+fn is_worth_trimming(state: &ChunkState, sealed: Option<u64>) -> bool {
     let is_replica = !state.removed && !state.config.handle.is_strip();
-    let end = sealed.and_then(|sealed| state.extents.end_for(sealed as u32));
+    let end = sealed.and_then(|sealed| state.extents.end_after_trim(sealed as u32));
     is_replica && end.is_some_and(|end| state.extents.end() - end >= BYTES_MIN)
 }
 
@@ -62,13 +62,13 @@ fn has_write_behind_end(state: &ChunkState) -> bool {
 impl Trims {
     /// Finds the chunks to trim after recovery.
     pub fn recovered(chunks: &Chunks) -> Trims {
-        let truncated = chunks.iter().filter(|chunk| is_worth_it(&chunk.state, chunk.config().sealed));
+        let truncated = chunks.iter().filter(|chunk| is_worth_trimming(&chunk.state, chunk.config().sealed));
         Trims { due: truncated.map(|chunk| (chunk.handle(), Time(0))).collect(), ..Trims::default() }
     }
 
     /// The masters report that a file was truncated within this chunk.
     pub fn on_truncated(&mut self, handle: ChunkHandle, chunks: &Chunks) {
-        if chunks.get(handle).is_some_and(|chunk| is_worth_it(&chunk.state, Some(1))) {
+        if chunks.get(handle).is_some_and(|chunk| is_worth_trimming(&chunk.state, Some(1))) {
             self.outdated.insert(handle);
         }
     }
@@ -77,7 +77,9 @@ impl Trims {
     pub fn on_list(&mut self, list: &CopyList, chunks: &Chunks, now: Time) {
         for copy in &list.copies {
             if let ListedCopy::Replica(config) = copy
-                && chunks.get(config.handle).is_some_and(|chunk| is_worth_it(&chunk.state, config.sealed))
+                && chunks
+                    .get(config.handle)
+                    .is_some_and(|chunk| is_worth_trimming(&chunk.state, config.sealed))
             {
                 self.outdated.insert(config.handle);
                 self.on_config(config.handle, chunks, now);
@@ -87,10 +89,10 @@ impl Trims {
 
     /// Schedules a trim if the replica's new configuration has shortened it.
     pub fn on_config(&mut self, handle: ChunkHandle, chunks: &Chunks, now: Time) {
-        if chunks.get(handle).is_some_and(|chunk| is_worth_it(&chunk.state, chunk.config().sealed)) {
+        if chunks.get(handle).is_some_and(|chunk| is_worth_trimming(&chunk.state, chunk.config().sealed)) {
             if self.due.is_empty() {
                 // Delay the round, to batch the truncations of the next few seconds.
-                self.next_round = self.next_round.max(now + GRACE + GATHERED);
+                self.next_round = self.next_round.max(now + GRACE + BATCH_DELAY);
             }
             self.due.entry(handle).or_insert(now + GRACE);
         }
@@ -104,13 +106,13 @@ impl Trims {
 
     /// Asks the masters for the next outdated configurations. If a response is lost, the next inventory finds the truncation.
     pub fn ask_masters(&mut self, chunks: &mut Chunks, cx: &mut Context) {
-        if self.outdated.is_empty() || cx.now < self.next_query || cx.in_session().is_none() {
+        if self.outdated.is_empty() || cx.now < self.next_query || cx.current_lease().is_none() {
             return;
         }
-        self.next_query = cx.now + ASK_EVERY;
+        self.next_query = cx.now + QUERY_INTERVAL;
         // The answer to an open query may be older than the truncation.
         let is_free = |handle: &ChunkHandle| chunks.get(*handle).is_none_or(|chunk| !chunk.has_open_query());
-        for handle in self.outdated.extract_if(.., is_free).take(ASKED_MAX).collect::<Vec<_>>() {
+        for handle in self.outdated.extract_if(.., is_free).take(QUERIES_MAX).collect::<Vec<_>>() {
             if let Some(mut replica) = chunks.open(handle).filter(|replica| !replica.chunk.state.removed) {
                 replica.chunk.query_masters(QueryKind::Confirm, cx);
             }
@@ -134,7 +136,8 @@ impl Trims {
         let mut blocks = vec![];
         for (handle, _) in self.due.extract_if(.., is_due).take(ROUND_CHUNKS_MAX).collect::<Vec<_>>() {
             let Some(mut chunk) = chunks.open(handle).map(|replica| replica.chunk) else { continue };
-            let sealed = chunk.config().sealed.filter(|sealed| is_worth_it(&chunk.state, Some(*sealed)));
+            let sealed =
+                chunk.config().sealed.filter(|sealed| is_worth_trimming(&chunk.state, Some(*sealed)));
             if let Some(sealed) = sealed {
                 let length = if Mutant::TrimmedTooFar.on() { sealed.div_ceil(2) } else { sealed };
                 blocks.extend(chunk.state_mut().extents.trim(length as u32));
@@ -150,7 +153,7 @@ impl Trims {
     }
 
     /// A checkpoint is durable. Returns whether that frees the blocks of a round.
-    pub(super) fn checkpoint_counts(&mut self) -> bool {
+    pub(super) fn on_checkpoint_durable(&mut self) -> bool {
         let frees = self.checkpoints_left == 1;
         self.checkpoints_left = self.checkpoints_left.saturating_sub(1);
         frees

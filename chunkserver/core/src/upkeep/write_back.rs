@@ -18,14 +18,14 @@ pub(super) const OPS_MAX: usize = 8;
 const WRITE_BACK_EIGHTHS: u64 = 1;
 /// Write back this many bytes for every two that are logged. A steady rate avoids large amounts at once, for
 /// which clients would have to wait.
-const WRITE_BACK_FOR_TWO: u64 = 3;
+const BYTES_PER_TWO_LOGGED: u64 = 3;
 /// Write back in bursts of this many bytes. Without them, every flush of the log would have to wait for some
 /// of the data.
 const WRITE_BACK_BURST: u64 = 2 * PIECE_BYTES_MAX as u64;
 /// Stop pacing the write-back when this many eighths of the ring are in use. At four eighths new writes are refused.
-const HURRY_EIGHTHS: u64 = 3;
+const UNPACED_LOG_EIGHTHS: u64 = 3;
 /// Stop pacing a write-back that has run for this many milliseconds.
-const HURRY_MS: u64 = 5000;
+const UNPACED_AFTER_MS: u64 = 5000;
 /// Maximum number of blocks that one operation writes back.
 const WRITE_BACK_BLOCKS_MAX: u32 = (PIECE_BYTES_MAX / BLOCK_BYTES) as u32;
 
@@ -96,7 +96,7 @@ impl WriteBack {
     /// Starts further writes. With `is_paced`, the rate is limited for the sake of clients. Returns true when all is
     /// written back.
     pub fn drive(&mut self, is_paced: bool, chunks: &Chunks, cx: &mut Context) -> bool {
-        while self.writes.len() < OPS_MAX && !(is_paced && self.clients_come_first(cx)) {
+        while self.writes.len() < OPS_MAX && !(is_paced && self.is_ahead_of_pace(cx)) {
             let moves = self.next_moves(chunks);
             if moves.is_empty() {
                 return self.writes.is_empty();
@@ -107,12 +107,12 @@ impl WriteBack {
     }
 
     /// Whether to pause, because enough was written back for what clients have logged, and there is no hurry.
-    fn clients_come_first(&self, cx: &Context) -> bool {
+    fn is_ahead_of_pace(&self, cx: &Context) -> bool {
         let log = &cx.store.log;
         let logged = log.head() - self.head;
-        self.bytes >= (logged * WRITE_BACK_FOR_TWO / 2) / WRITE_BACK_BURST * WRITE_BACK_BURST
-            && cx.now.since(self.began) < Span::from_ms(HURRY_MS)
-            && log.used() <= log.capacity() / 8 * HURRY_EIGHTHS
+        self.bytes >= (logged * BYTES_PER_TWO_LOGGED / 2) / WRITE_BACK_BURST * WRITE_BACK_BURST
+            && cx.now.since(self.began) < Span::from_ms(UNPACED_AFTER_MS)
+            && log.used() <= log.capacity() / 8 * UNPACED_LOG_EIGHTHS
     }
 
     /// The next data to write back, of one chunk or several. Empty if nothing is left.
@@ -147,7 +147,7 @@ impl WriteBack {
     /// Writes data back, in one piece if there is enough free space in a row.
     fn write(&mut self, mut moves: Vec<Move>, cx: &mut Context) {
         let count = moves.iter().map(Move::blocks).sum::<u32>();
-        let Ok(room) = cx.store.take(count * BLOCK_BYTES as u32, SpaceClass::Reserved) else {
+        let Ok(target) = cx.store.take(count * BLOCK_BYTES as u32, SpaceClass::Reserved) else {
             if moves.len() > 1 {
                 let rest = moves.split_off(moves.len() / 2);
                 self.write(moves, cx);
@@ -159,15 +159,15 @@ impl WriteBack {
         let mut bytes = Vec::with_capacity(count as usize * BLOCK_BYTES);
         let mut placed = vec![];
         for next in moves {
-            let block = room.block + (bytes.len() / BLOCK_BYTES) as u32;
+            let block = target.block + (bytes.len() / BLOCK_BYTES) as u32;
             let crcs = next.append_to(&mut bytes);
             self.bytes += (next.to - next.from) as u64;
-            let run = Run { segment: room.segment, block, len: next.to - next.from, crcs };
+            let run = Run { segment: target.segment, block, len: next.to - next.from, crcs };
             placed.push((next, run));
         }
         self.last_write += 1;
         self.writes.insert(self.last_write, placed);
-        cx.store.write_piece(room, bytes.into(), OnWritten::WrittenBack(self.last_write), &mut cx.out);
+        cx.store.write_piece(target, bytes.into(), OnWritten::WrittenBack(self.last_write), &mut cx.out);
     }
 
     /// The data was written back. Updates the index, unless the data was overwritten in the meantime.

@@ -159,7 +159,7 @@ fn a_caller_without_tls_is_recognized_and_its_data_stays() {
             let caller = Sock::connect(addr, LIMIT, engine).await.unwrap();
             caller.send_all(vec![Bytes::from_static(b"CRN")]).await.unwrap();
             let served = Sock::new(listener.accept().await.unwrap(), engine).unwrap();
-            assert!(!served.accept(&server).await.unwrap() && !served.is_sealed());
+            assert!(!served.accept(&server).await.unwrap() && !served.is_tls());
             let (got, buf) = served.recv(AlignedBuf::new(3), 0, 3, true).await;
             assert_eq!((got.unwrap(), &buf[..3]), (3, &b"CRN"[..]));
         });

@@ -206,8 +206,8 @@ fn the_store_learns_of_snapshots_and_truncations_first_and_of_the_extension_last
     let mut all = answer_with_removals(FIRST, 1000, &[7]);
     all.truncated = Some(vec![ChunkHandle(3)]);
     all.renewal.snapshot = 5;
-    let heard = TruncationCursor { term: 2, number: 9 };
-    all.heard = heard;
+    let truncation_cursor = TruncationCursor { term: 2, number: 9 };
+    all.truncation_cursor = truncation_cursor;
     let repairs = vec![repair()];
     all.renewal.repairs = repairs.clone();
     let begun = lease.on_answer(all);
@@ -224,7 +224,7 @@ fn the_store_learns_of_snapshots_and_truncations_first_and_of_the_extension_last
         session: FIRST,
         until: at(1000 + SESSION_HELD_MS),
         removals: vec![deletion(7)],
-        heard,
+        truncation_cursor,
         fences: Default::default(),
         next_heartbeat: Some(Span(0)),
     };

@@ -14,8 +14,8 @@ pub(super) struct Follower {
     pub fetched_at: Time,
     /// When the replica was probed for liveness because another replica is late (`probe_other_replicas`).
     pub probed: Option<Time>,
-    /// The replica had no space for a record, and gets it again after `SEND_AGAIN_MS`.
-    pub had_no_room: bool,
+    /// The replica had no space for a record, and gets it again after `RETRANSMIT_MS`.
+    pub was_out_of_space: bool,
 }
 
 /// Writes wait for a single replica that lags behind all others (`stragglers.rs`).
@@ -76,13 +76,16 @@ impl Followers {
     }
 
     /// The replicas that had no space for a record since the last call.
-    pub fn take_without_room(&mut self) -> Vec<StoreId> {
-        self.all.iter_mut().filter_map(|f| std::mem::take(&mut f.had_no_room).then_some(f.store)).collect()
+    pub fn take_out_of_space(&mut self) -> Vec<StoreId> {
+        self.all
+            .iter_mut()
+            .filter_map(|f| std::mem::take(&mut f.was_out_of_space).then_some(f.store))
+            .collect()
     }
 
     /// A replica has acknowledged a write. If that ends a wait for one replica alone, returns that replica and when the
     /// wait began.
-    pub fn end_lone_wait(&mut self, now: Time) -> Option<(StoreId, Time)> {
+    pub fn end_straggler_wait(&mut self, now: Time) -> Option<(StoreId, Time)> {
         let least = self.iter().min_by_key(|follower| follower.acked)?;
         let is_alone = self.all.len() > 1 && self.iter().filter(|f| f.acked == least.acked).count() == 1;
         let behind = is_alone.then_some((least.store, least.acked));

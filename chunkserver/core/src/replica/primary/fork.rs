@@ -19,14 +19,14 @@ use common::{ChunkHandle, Code, Epoch, Mutant, Span, StoreId, Time};
 use std::collections::BTreeSet;
 
 /// Repeat unanswered requests after this many milliseconds.
-const ASK_AGAIN_MS: u64 = 100;
+const RETRY_MS: u64 = 100;
 /// Check this often, in milliseconds, whether all writes are committed.
-const LOOK_AGAIN_MS: u64 = 5;
+const DRAIN_POLL_MS: u64 = 5;
 
 /// A fork in progress. While there is one, the primary admits no writes.
 #[derive(Clone, Debug)]
 pub(super) struct Forking {
-    why: ForkReason,
+    reason: ForkReason,
     since: Time,
     step: ForkStep,
 }
@@ -42,24 +42,24 @@ enum ForkReason {
 #[derive(Clone, Debug)]
 enum ForkStep {
     /// The masters are being asked whether a fork is needed.
-    Asking,
+    Querying,
     /// Admitted writes must be committed first.
-    Resting(ChunkConfig),
+    Draining(ChunkConfig),
     /// The replicas create the fork. These stores have not confirmed it yet.
-    Making(ChunkConfig, BTreeSet<StoreId>),
+    Creating(ChunkConfig, BTreeSet<StoreId>),
     /// All replicas have created the fork, and the masters must learn of it.
-    Made(ChunkConfig),
+    Created(ChunkConfig),
 }
 
 impl Primary {
     /// Handle of the fork in progress, once the masters have assigned it.
     pub fn fork_handle(&self) -> Option<ChunkHandle> {
-        self.pauses.forking.as_ref()?.to()
+        self.pauses.forking.as_ref()?.handle()
     }
 
     /// Whether the chunk may be written to although a snapshot with the number `snapshot` exists. If that is
     /// not known, starts to find out.
-    pub(super) fn is_after_snapshot(
+    pub(super) fn ensure_snapshot_fork(
         &mut self,
         chunk: &mut ChunkMut,
         snapshot: u64,
@@ -71,11 +71,11 @@ impl Primary {
             // Writes to a deleted chunk are refused later, so they need not wait here. A client may still clone
             // the chunk from a snapshot.
             _ if self.is_deleted => true,
-            Some(forking) => Mutant::CloneAdmits.on() && !forking.is_for_a_write(),
+            Some(forking) => Mutant::CloneAdmits.on() && !forking.is_for_snapshot(),
             None if is_known || Mutant::NoFork.on() => true,
             None => {
                 let forking =
-                    Forking { why: ForkReason::Snapshot(wanted), since: cx.now, step: ForkStep::Asking };
+                    Forking { reason: ForkReason::Snapshot(wanted), since: cx.now, step: ForkStep::Querying };
                 self.pauses.forking = Some(Box::new(forking));
                 self.continue_fork(chunk, ForkTarget::default(), cx);
                 false
@@ -94,18 +94,19 @@ impl Primary {
         target: ForkTarget,
         cx: &mut Context,
     ) {
-        let is_asking = |f: &&mut Box<Forking>| matches!(f.step, ForkStep::Asking) && chunk.epoch() == epoch;
+        let is_asking =
+            |f: &&mut Box<Forking>| matches!(f.step, ForkStep::Querying) && chunk.epoch() == epoch;
         let Some(forking) = self.pauses.forking.as_mut().filter(is_asking) else { return chunk.resume(cx) };
         match to {
             Some(to) if to.invalid().is_none() && to.members == chunk.config().members => {
-                (forking.step, forking.since) = (ForkStep::Resting(to), cx.now);
+                (forking.step, forking.since) = (ForkStep::Draining(to), cx.now);
                 self.continue_fork(chunk, target, cx);
             }
             Some(_) => {}
             None => {
                 // A request may have named a snapshot that the masters do not know. Forget its number, or the
                 // request would wait again.
-                let ForkReason::Snapshot(wanted) = forking.why else {
+                let ForkReason::Snapshot(wanted) = forking.reason else {
                     unreachable!("the masters were asked")
                 };
                 if cx.snapshot == wanted {
@@ -137,10 +138,10 @@ impl Primary {
             && to.handle != ours.handle
             && (to.primary, &to.members) == (ours.primary, &ours.members)
             && (to.epoch.number(), to.sealed) == (1, None);
-        let forking = self.pauses.forking.as_mut().map(|f| (f.to() == Some(to.handle), &mut f.why));
+        let forking = self.pauses.forking.as_mut().map(|f| (f.handle() == Some(to.handle), &mut f.reason));
         match (forking, target.length) {
             _ if !fits => cx.refuse(&request, Code::BadArgument),
-            _ if target.is_over => cx.refuse(&request, Code::NoSuchChunk),
+            _ if target.is_deleted => cx.refuse(&request, Code::NoSuchChunk),
             (Some((true, ForkReason::Clone(clients))), _) if clients.len() < CHUNK_WAITING_MAX => {
                 clients.push(request.reply_to)
             }
@@ -151,8 +152,9 @@ impl Primary {
                 cx.refuse(&request, Code::BeyondEnd)
             }
             (None, None) => {
-                let (why, step) = (ForkReason::Clone(vec![request.reply_to]), ForkStep::Resting(to.clone()));
-                self.pauses.forking = Some(Box::new(Forking { why, since: cx.now, step }));
+                let (reason, step) =
+                    (ForkReason::Clone(vec![request.reply_to]), ForkStep::Draining(to.clone()));
+                self.pauses.forking = Some(Box::new(Forking { reason, since: cx.now, step }));
                 self.continue_fork(chunk, target, cx);
             }
         }
@@ -161,7 +163,7 @@ impl Primary {
     /// A fork for clients has been created, or cannot be for this reason.
     fn end_client_fork(&mut self, chunk: &ChunkMut, failure: Option<Code>, cx: &mut Context) {
         let forking = self.pauses.forking.take().expect("a fork is in progress");
-        let to = forking.to().expect("the client has named the fork");
+        let to = forking.handle().expect("the client has named the fork");
         if failure.is_some() && !Mutant::CloneTwice.on() {
             // Delete the fork here, so that a repeated request is refused. Otherwise replicas that have not
             // created it yet could do so with newer data. This precedes the waiting requests.
@@ -175,47 +177,47 @@ impl Primary {
     /// Takes the next step of a fork, or repeats the last one.
     pub fn continue_fork(&mut self, chunk: &mut ChunkMut, target: ForkTarget, cx: &mut Context) {
         let is_serving = self.is_serving();
-        let at_rest = chunk.state.tail.is_empty() && !self.pauses.delays_fork();
+        let is_drained = chunk.state.tail.is_empty() && !self.pauses.delays_fork();
         let Some(forking) = self.pauses.forking.as_mut().filter(|_| is_serving) else { return };
         let (epoch, length) = (chunk.epoch(), chunk.state.length as u64);
         let is_late = cx.now.since(forking.since) >= Span::from_ms(APPLY_TIMEOUT_MS);
         match forking.step {
-            _ if forking.is_for_a_write() => {}
-            ForkStep::Made(_) => return self.end_client_fork(chunk, None, cx),
-            _ if target.is_over => return self.end_client_fork(chunk, Some(Code::NoSuchChunk), cx),
+            _ if forking.is_for_snapshot() => {}
+            ForkStep::Created(_) => return self.end_client_fork(chunk, None, cx),
+            _ if target.is_deleted => return self.end_client_fork(chunk, Some(Code::NoSuchChunk), cx),
             // Report no replica to the masters: the client can copy the data instead, and the next write
             // will show which replica does not answer.
             _ if is_late => return self.end_client_fork(chunk, Some(Code::Busy), cx),
             _ => {}
         }
-        let mut again = ASK_AGAIN_MS;
+        let mut again = RETRY_MS;
         match forking.step.clone() {
-            ForkStep::Asking => chunk.query_masters(QueryKind::Fork { epoch }, cx),
+            ForkStep::Querying => chunk.query_masters(QueryKind::Fork { epoch }, cx),
             // The fork's handle is no longer usable. Request a new epoch, in which the masters assign
             // another.
-            ForkStep::Resting(_) | ForkStep::Making(..) if target.is_over => {
+            ForkStep::Draining(_) | ForkStep::Creating(..) if target.is_deleted => {
                 chunk.query_masters(QueryKind::Takeover { epoch }, cx)
             }
-            ForkStep::Resting(to) if at_rest || Mutant::ForkWithTail.on() => {
+            ForkStep::Draining(to) if is_drained || Mutant::ForkWithTail.on() => {
                 let awaiting: BTreeSet<_> = chunk.config().members.iter().copied().collect();
                 cx.lists.busy.insert(chunk.handle());
                 chunk.make_fork(ChunkConfig { sealed: Some(length), ..to.clone() }, target, cx);
                 request_forks(chunk, &to, &awaiting, cx);
-                (forking.step, forking.since) = (ForkStep::Making(to, awaiting), cx.now);
+                (forking.step, forking.since) = (ForkStep::Creating(to, awaiting), cx.now);
             }
-            ForkStep::Resting(_) => again = LOOK_AGAIN_MS,
-            ForkStep::Making(to, awaiting) if awaiting.is_empty() => {
-                forking.step = ForkStep::Made(to);
+            ForkStep::Draining(_) => again = DRAIN_POLL_MS,
+            ForkStep::Creating(to, awaiting) if awaiting.is_empty() => {
+                forking.step = ForkStep::Created(to);
                 return self.continue_fork(chunk, target, cx);
             }
-            ForkStep::Making(to, awaiting) => {
+            ForkStep::Creating(to, awaiting) => {
                 let is_silent = |m: &&StoreId| **m != cx.id && (is_late || cx.peers.unreachable.contains(m));
                 if let Some(&suspect) = awaiting.iter().find(is_silent) {
                     self.report_suspect(chunk, suspect, cx);
                 }
                 request_forks(chunk, &to, &awaiting, cx);
             }
-            ForkStep::Made(to) => {
+            ForkStep::Created(to) => {
                 let length = chunk.state.used_length().into();
                 chunk.query_masters(QueryKind::Forked { epoch, to: to.handle, length }, cx)
             }
@@ -233,7 +235,7 @@ impl Primary {
         target: ForkTarget,
         cx: &mut Context,
     ) {
-        if let Some(Forking { step: ForkStep::Making(config, awaiting), .. }) =
+        if let Some(Forking { step: ForkStep::Creating(config, awaiting), .. }) =
             self.pauses.forking.as_deref_mut()
             && (chunk.epoch(), config.handle) == (epoch, to)
             && awaiting.remove(&from)
@@ -246,8 +248,9 @@ impl Primary {
     /// The masters responded with the epoch that is already known, so they did not accept the fork. Ask them
     /// again whether one is needed.
     pub fn on_fork_refused(&mut self) {
-        if let Some(forking) = self.pauses.forking.as_mut().filter(|f| matches!(f.step, ForkStep::Made(_))) {
-            forking.step = ForkStep::Asking;
+        if let Some(forking) = self.pauses.forking.as_mut().filter(|f| matches!(f.step, ForkStep::Created(_)))
+        {
+            forking.step = ForkStep::Querying;
         }
     }
 }
@@ -263,26 +266,26 @@ fn request_forks(chunk: &Chunk, to: &ChunkConfig, awaiting: &BTreeSet<StoreId>, 
 
 impl Forking {
     /// Whether a write waits for this fork, and not clients that want a clone.
-    pub fn is_for_a_write(&self) -> bool {
-        matches!(self.why, ForkReason::Snapshot(_))
+    pub fn is_for_snapshot(&self) -> bool {
+        matches!(self.reason, ForkReason::Snapshot(_))
     }
 
     /// When the primary requested the fork from the replicas, if it still awaits confirmations.
-    pub fn made_since(&self) -> Option<Time> {
-        matches!(self.step, ForkStep::Making(..)).then_some(self.since)
+    pub fn awaiting_replicas_since(&self) -> Option<Time> {
+        matches!(self.step, ForkStep::Creating(..)).then_some(self.since)
     }
 
     /// Handle of the fork, once the masters have assigned it.
-    fn to(&self) -> Option<ChunkHandle> {
+    fn handle(&self) -> Option<ChunkHandle> {
         match &self.step {
-            ForkStep::Asking => None,
-            ForkStep::Resting(to) | ForkStep::Making(to, _) | ForkStep::Made(to) => Some(to.handle),
+            ForkStep::Querying => None,
+            ForkStep::Draining(to) | ForkStep::Creating(to, _) | ForkStep::Created(to) => Some(to.handle),
         }
     }
 
     /// The clients' requests that wait for the fork.
     pub fn into_clients(self) -> Vec<ReplyTo> {
-        match self.why {
+        match self.reason {
             ForkReason::Snapshot(_) => vec![],
             ForkReason::Clone(clients) => clients,
         }

@@ -15,7 +15,7 @@ use common::{ClientId, Code, Mutant, Serial, Span, StoreId, Time};
 /// If the joining replica repeats a request, the primary does not send the data again before this time, in
 /// milliseconds. The first answer is probably still queued behind others; it is lost only if the connection
 /// broke.
-const SEND_AGAIN_MS: u64 = 2000;
+const RETRANSMIT_MS: u64 = 2000;
 
 /// If a takeover has waited for a missing record for this long, a request to copy the chunk restarts it. In
 /// milliseconds.
@@ -48,7 +48,7 @@ pub(super) struct Joining {
     pub is_requested: bool,
     /// The joining replica accepts the cached replies of more than `COPY_ANSWERS_MAX` clients in one
     /// message.
-    takes_many: bool,
+    accepts_large_pages: bool,
     /// The last uncommitted record that was sent to the joining replica, and when.
     pub tail_sent: Option<(Serial, Time)>,
 }
@@ -96,11 +96,11 @@ impl Primary {
         self.pauses.joining.is_some_and(|joining| joining.replica == replica)
     }
 
-    /// Whether the data of this request was sent less than `SEND_AGAIN_MS` ago.
-    pub fn is_on_its_way(&self, request: CopyRequestId, now: Time) -> bool {
+    /// Whether the data of this request was sent less than `RETRANSMIT_MS` ago.
+    pub fn was_sent_recently(&self, request: CopyRequestId, now: Time) -> bool {
         let sent =
             self.last_copy_sent.filter(|sent| (sent.peer, sent.nonce) == (request.peer, request.nonce));
-        sent.is_some_and(|sent| now < sent.at + Span::from_ms(SEND_AGAIN_MS))
+        sent.is_some_and(|sent| now < sent.at + Span::from_ms(RETRANSMIT_MS))
     }
 
     pub fn send_copy_data(&mut self, chunk: &Chunk, request: CopyRequest, cx: &mut Context) {
@@ -110,7 +110,8 @@ impl Primary {
         // Send nothing beyond the committed length. This replica may be built on an old copy with records
         // that its restarted source did not know to be committed. These are in the uncommitted tail, too, and
         // are sent with it.
-        let changed = extents.changed(from, since, PIECE_BYTES_MAX as u32).filter(|(at, _)| *at < length);
+        let changed =
+            extents.next_changed_range(from, since, PIECE_BYTES_MAX as u32).filter(|(at, _)| *at < length);
         let Some((at, end)) = changed.map(|(at, end)| (at, end.min(length))) else {
             return cx.send(to, Peer::CopyData { copy, nonce, piece: None, committed, length });
         };
@@ -137,9 +138,9 @@ impl Primary {
             Some(joining) if joining.is_requested => return false,
             _ => {
                 let until = cx.now + Span::from_ms(WRITE_PAUSE_MS);
-                let (is_requested, takes_many, tail_sent) = (false, false, None);
+                let (is_requested, accepts_large_pages, tail_sent) = (false, false, None);
                 self.pauses.joining =
-                    Some(Joining { replica, copy, until, is_requested, takes_many, tail_sent });
+                    Some(Joining { replica, copy, until, is_requested, accepts_large_pages, tail_sent });
                 cx.timers.set(until, Timer::PauseTimeout(copy.handle));
             }
         }
@@ -173,8 +174,8 @@ impl Primary {
         let Some(joining) = self.pauses.joining.as_mut().filter(|joining| joining.copy == copy) else {
             return cx.send(to, Peer::CopyRefused { copy, code: Code::Reconfiguring });
         };
-        joining.takes_many |= after == Some(COPY_ANSWERS_MANY);
-        let clients_max = if joining.takes_many { usize::MAX } else { COPY_ANSWERS_MAX };
+        joining.accepts_large_pages |= after == Some(COPY_ANSWERS_MANY);
+        let clients_max = if joining.accepts_large_pages { usize::MAX } else { COPY_ANSWERS_MAX };
         let all = &chunk.state.answers;
         let rest = &all[all.partition_point(|a| after.is_some_and(|after| a.client <= after))..];
         let answers = rest[..copied_at_once(rest).min(clients_max)].to_vec();
@@ -221,7 +222,7 @@ impl Primary {
 
     /// The masters say that this attempt can never succeed. Returns whether that ends a pause. After any other refusal the
     /// request may still succeed, and the pause goes on.
-    pub fn on_repair_void(&mut self, chunk: &ChunkMut, cx: &mut Context) -> bool {
+    pub fn on_repair_cancelled(&mut self, chunk: &ChunkMut, cx: &mut Context) -> bool {
         let Some(joining) = self.pauses.joining.take_if(|joining| joining.is_requested) else { return false };
         cx.send(joining.replica, Peer::CopyRefused { copy: joining.copy, code: Code::RepairVoid });
         chunk.resume(cx);

@@ -9,27 +9,27 @@ use common::limits::{APPLY_TIMEOUT_MS, BUSY_TIMEOUT_MS};
 use common::{Code, Epoch, Serial, Span, StoreId, Time};
 
 /// Requests to the masters and messages of a takeover are repeated after this time, in milliseconds.
-const ASK_AGAIN_MS: u64 = 100;
+const RETRY_MS: u64 = 100;
 /// A replica that had no space for a record gets it again after this time, in milliseconds.
-const SEND_AGAIN_MS: u64 = 20;
+const RETRANSMIT_MS: u64 = 20;
 /// A slow replica is reported this often, in milliseconds, for each chunk that is written to.
-const SLOW_AGAIN_MS: u64 = 100;
+const SLOW_REPORT_INTERVAL_MS: u64 = 100;
 
 impl Primary {
     /// Sets the time at which the other replicas must have answered.
-    pub(super) fn await_answers(&self, chunk: &Chunk, cx: &mut Context) {
+    pub(super) fn set_ack_timer(&self, chunk: &Chunk, cx: &mut Context) {
         cx.lists.busy.insert(chunk.handle());
         let one_is_lost = chunk.config().members.iter().any(|m| cx.peers.unreachable.contains(m));
         let wait = match (one_is_lost, self.is_serving()) {
             (true, _) => 0,
-            (false, false) => ASK_AGAIN_MS,
+            (false, false) => RETRY_MS,
             (false, true) => APPLY_TIMEOUT_MS,
         };
-        cx.timer_in(wait, Timer::Answers(chunk.handle()));
+        cx.timer_in(wait, Timer::AckTimeout(chunk.handle()));
     }
 
     /// The deadline for a replica's acknowledgement, after which the replica counts as silent.
-    fn late_at(&self, member: StoreId, cx: &Context) -> Time {
+    fn ack_deadline(&self, member: StoreId, cx: &Context) -> Time {
         let fetched = self.followers.get(member).map_or(Time(0), |follower| follower.fetched_at);
         let here = self.progress.max(fetched);
         let anywhere = cx.peers.progress.get(&member).copied().unwrap_or_default();
@@ -39,7 +39,7 @@ impl Primary {
     }
 
     /// Checks which replicas have not answered in time, and reports one of them.
-    pub fn check_answers(&mut self, chunk: &mut ChunkMut, cx: &mut Context) {
+    pub fn check_ack_timeouts(&mut self, chunk: &mut ChunkMut, cx: &mut Context) {
         let (handle, now) = (chunk.handle(), cx.now);
         if !cx.lists.busy.contains(&handle) {
             return;
@@ -55,17 +55,18 @@ impl Primary {
             phase => phase.awaits(*member),
         };
         let awaited: Vec<StoreId> = chunk.others(cx.id).filter(is_awaited).collect();
-        let is_late = |m: &StoreId| now >= self.late_at(*m, cx) || cx.peers.unreachable.contains(m);
+        let is_late = |m: &StoreId| now >= self.ack_deadline(*m, cx) || cx.peers.unreachable.contains(m);
         let mut late: Vec<StoreId> = awaited.iter().copied().filter(is_late).collect();
-        let mut next = awaited.iter().map(|m| self.late_at(*m, cx)).min().unwrap_or(self.late_at(cx.id, cx));
+        let mut next =
+            awaited.iter().map(|m| self.ack_deadline(*m, cx)).min().unwrap_or(self.ack_deadline(cx.id, cx));
         if late.is_empty() && now < next {
             if !self.is_serving() {
                 // The answer may be lost: the replica was restarted, or sent it to an old address of this
                 // store.
-                awaited.into_iter().for_each(|member| self.takeover_again(chunk, member, cx));
-                next = next.min(now + Span::from_ms(ASK_AGAIN_MS));
+                awaited.into_iter().for_each(|member| self.retry_takeover_step(chunk, member, cx));
+                next = next.min(now + Span::from_ms(RETRY_MS));
             }
-            return cx.timers.set(next, Timer::Answers(handle));
+            return cx.timers.set(next, Timer::AckTimeout(handle));
         }
         if !late.is_empty() && self.is_serving() {
             late.extend(self.probe_other_replicas(chunk, &late, cx));
@@ -76,7 +77,7 @@ impl Primary {
         if let Some(&suspect) = late.iter().filter(after).min().or(late.iter().min()) {
             self.report_suspect(chunk, suspect, cx);
         }
-        cx.timer_in(ASK_AGAIN_MS, Timer::Answers(handle));
+        cx.timer_in(RETRY_MS, Timer::AckTimeout(handle));
     }
 
     /// Some replicas have not acknowledged a write. The others have nothing to acknowledge, so the primary
@@ -110,9 +111,9 @@ impl Primary {
         }
     }
 
-    /// Reports a replica to the masters. After a refusal of the masters, waits until `ask_again` is due.
+    /// Reports a replica to the masters. After a refusal of the masters, waits until `retry_after_refusal` is due.
     pub(super) fn report_suspect(&mut self, chunk: &mut ChunkMut, suspect: StoreId, cx: &mut Context) {
-        if !cx.timers.is_set(Timer::AskAgain(chunk.handle())) {
+        if !cx.timers.is_set(Timer::RetryQuery(chunk.handle())) {
             self.last_suspect = Some(suspect);
             chunk.query_masters(QueryKind::Silent { epoch: chunk.epoch(), suspect }, cx);
         }
@@ -121,8 +122,8 @@ impl Primary {
     /// After an acknowledgement, reports the replica that alone delayed the write, if it is persistently
     /// slow.
     pub(super) fn report_if_slow(&mut self, chunk: &mut ChunkMut, cx: &mut Context) {
-        let Some((suspect, since)) = self.followers.end_lone_wait(cx.now) else { return };
-        let is_due = cx.now.since(self.followers.slow_reported) >= Span::from_ms(SLOW_AGAIN_MS);
+        let Some((suspect, since)) = self.followers.end_straggler_wait(cx.now) else { return };
+        let is_due = cx.now.since(self.followers.slow_reported) >= Span::from_ms(SLOW_REPORT_INTERVAL_MS);
         if cx.peers.stragglers.record_wait(suspect, since, cx.now) && is_due {
             self.followers.slow_reported = cx.now;
             chunk.query_masters(QueryKind::Slow { epoch: chunk.epoch(), suspect }, cx);
@@ -138,7 +139,7 @@ impl Primary {
     pub fn on_unreachable(&self, chunk: &mut ChunkMut, suspect: StoreId, cx: &mut Context) {
         if chunk.config().members.contains(&suspect) {
             chunk.query_masters(QueryKind::Silent { epoch: chunk.epoch(), suspect }, cx);
-            cx.timer_in(ASK_AGAIN_MS, Timer::Answers(chunk.handle()));
+            cx.timer_in(RETRY_MS, Timer::AckTimeout(chunk.handle()));
         }
     }
 
@@ -146,38 +147,38 @@ impl Primary {
     pub fn on_query_refused(&mut self, chunk: &Chunk, is_deleted: bool, cx: &mut Context) {
         if is_deleted {
             self.is_deleted = true;
-            self.pauses.forking.take_if(|forking| forking.is_for_a_write());
+            self.pauses.forking.take_if(|forking| forking.is_for_snapshot());
         }
-        cx.timer_in(ASK_AGAIN_MS, Timer::AskAgain(chunk.handle()));
+        cx.timer_in(RETRY_MS, Timer::RetryQuery(chunk.handle()));
     }
 
     /// Retries after a refusal of the masters: requests the seal again, or retransmits unacknowledged records
     /// and reports replicas that are still late.
-    pub fn ask_again(&mut self, chunk: &mut ChunkMut, cx: &mut Context) {
+    pub fn retry_after_refusal(&mut self, chunk: &mut ChunkMut, cx: &mut Context) {
         if self.pauses.is_sealing() && chunk.state.tail.is_empty() {
             return self.continue_seal(chunk, cx);
         }
         // A replica that was reported may be back, and may have missed messages.
         for member in chunk.config().members.clone() {
-            self.send_again(chunk, member, cx);
+            self.retransmit(chunk, member, cx);
         }
-        self.check_answers(chunk, cx);
+        self.check_ack_timeouts(chunk, cx);
     }
 
     /// Sends the records again to the replicas that had no space for them.
-    pub fn send_again_to_full(&mut self, chunk: &mut ChunkMut, cx: &mut Context) {
-        for member in self.followers.take_without_room() {
-            self.send_again(chunk, member, cx);
+    pub fn retransmit_to_full(&mut self, chunk: &mut ChunkMut, cx: &mut Context) {
+        for member in self.followers.take_out_of_space() {
+            self.retransmit(chunk, member, cx);
         }
     }
 
     /// Retransmits the writes or the takeover message that a replica has not acknowledged.
-    pub fn send_again(&self, chunk: &mut ChunkMut, member: StoreId, cx: &mut Context) {
+    pub fn retransmit(&self, chunk: &mut ChunkMut, member: StoreId, cx: &mut Context) {
         match self.followers.get(member).filter(|_| member != cx.id) {
             Some(follower) if self.is_serving() => {
                 self.send_applies(chunk, member, follower.acked.next(), cx)
             }
-            Some(_) => self.takeover_again(chunk, member, cx),
+            Some(_) => self.retry_takeover_step(chunk, member, cx),
             None => {}
         }
     }
@@ -211,9 +212,9 @@ impl ReplicaMut<'_> {
             Code::Busy if is_serving => {
                 // The replica works, but cannot take the record now. For example, its disk is still
                 // allocating a segment.
-                follower.had_no_room = true;
+                follower.was_out_of_space = true;
                 cx.peers.progress.insert(from, cx.now);
-                cx.timer_in(SEND_AGAIN_MS, Timer::SendAgain(chunk.handle()));
+                cx.timer_in(RETRANSMIT_MS, Timer::Retransmit(chunk.handle()));
             }
             _ => chunk.query_masters(QueryKind::Takeover { epoch: chunk.epoch() }, cx),
         }

@@ -10,7 +10,7 @@ use common::limits::{APPLY_TIMEOUT_MS, CHUNK_WINDOW};
 use common::{Serial, Span, Time};
 
 /// Records that the joining replica has not confirmed are sent again after this time.
-const SEND_AGAIN_MS: u64 = 500;
+const RETRANSMIT_MS: u64 = 500;
 
 impl Primary {
     /// Whether the chunk makes no progress because a replica does not answer: a takeover, a commit or a fork waits for it.
@@ -18,7 +18,8 @@ impl Primary {
         let is_late = |since: Time| now >= since + Span::from_ms(APPLY_TIMEOUT_MS);
         match &self.phase {
             TakeoverPhase::Serving => {
-                let forks_since = self.pauses.forking.as_ref().and_then(|forking| forking.made_since());
+                let forks_since =
+                    self.pauses.forking.as_ref().and_then(|forking| forking.awaiting_replicas_since());
                 !chunk.state.tail.is_empty() && is_late(self.progress) || forks_since.is_some_and(is_late)
             }
             TakeoverPhase::Collecting { durable_here, .. } => *durable_here && is_late(self.progress),
@@ -33,7 +34,7 @@ impl Joining {
     /// Sends the joining replica the uncommitted records after the last one that it has.
     pub fn send_tail(&mut self, chunk: &Chunk, after: Serial, cx: &mut Context) {
         let is_under_way =
-            |(upto, at): (Serial, Time)| after < upto && cx.now < at + Span::from_ms(SEND_AGAIN_MS);
+            |(upto, at): (Serial, Time)| after < upto && cx.now < at + Span::from_ms(RETRANSMIT_MS);
         if self.tail_sent.is_some_and(is_under_way) {
             return;
         }

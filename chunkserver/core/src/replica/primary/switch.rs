@@ -11,7 +11,7 @@ use common::{Epoch, Mutant};
 impl ReplicaMut<'_> {
     /// Starts the takeover that makes this store the primary in this epoch, if needed. Returns whether the
     /// takeover is complete.
-    pub fn lead(&mut self, epoch: Epoch, cx: &mut Context) -> bool {
+    pub fn ensure_primary(&mut self, epoch: Epoch, cx: &mut Context) -> bool {
         let chunk = &mut self.chunk;
         match self.primary.as_deref() {
             _ if chunk.epoch() < epoch => chunk.query_masters(QueryKind::Confirm, cx),

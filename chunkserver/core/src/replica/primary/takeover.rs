@@ -45,7 +45,7 @@ impl TailReport {
 
     /// The last sequence number up to which both replicas have the same records. Those that either of them
     /// knows to be committed are the same on both, since a commit needs all replicas of the epoch.
-    fn common(&self, other: &TailReport) -> Serial {
+    fn common_prefix(&self, other: &TailReport) -> Serial {
         let sure = self.committed.max(other.committed);
         let end = self.last.1.min(other.last.1);
         let mut serial = sure.min(end);
@@ -104,11 +104,11 @@ impl ReplicaMut<'_> {
             primary.safe_after = primary.safe_after.max(before.safe_after);
         }
         primary.phase = TakeoverPhase::Collecting { reports: BTreeMap::new(), durable_here: false };
-        chunk.set_confirmed(cx.in_session());
+        chunk.set_confirmed(cx.current_lease());
         if primary.safe_after > cx.now {
             primary.set_fence_timer(chunk, cx);
         }
-        primary.await_answers(chunk, cx);
+        primary.set_ack_timer(chunk, cx);
         for to in chunk.others(cx.id) {
             cx.send(to, Peer::NewEpoch { config: chunk.config().clone() });
         }
@@ -144,13 +144,13 @@ impl Primary {
     }
 
     /// Repeats the current step of a takeover for a replica that may have missed a message.
-    pub(super) fn takeover_again(&self, chunk: &mut ChunkMut, peer: StoreId, cx: &mut Context) {
+    pub(super) fn retry_takeover_step(&self, chunk: &mut ChunkMut, peer: StoreId, cx: &mut Context) {
         match &self.phase {
             phase if !phase.awaits(peer) => {}
             TakeoverPhase::Collecting { .. } => {
                 cx.send(peer, Peer::NewEpoch { config: chunk.config().clone() })
             }
-            TakeoverPhase::Fetching { .. } if chunk.is_fetching() => chunk.fetch_again(cx),
+            TakeoverPhase::Fetching { .. } if chunk.is_fetching() => chunk.retry_fetch_if_late(cx),
             TakeoverPhase::Fetching { .. } => chunk.start_fetch(peer, chunk.state.last_point().1.next(), cx),
             TakeoverPhase::Aligning { .. } => cx.send(peer, adopt(&chunk.state, self.followers.acked(peer))),
             TakeoverPhase::Serving => {}
@@ -204,9 +204,9 @@ impl Primary {
         let reports = std::mem::take(reports);
         let longest = reports.iter().max_by_key(|(_, r)| r.last).filter(|(_, r)| r.last > own.last);
         let Some((&from, theirs)) = longest else { return self.align(chunk, reports, cx) };
-        let (keep, upto) = (own.common(theirs), theirs.last.1);
+        let (keep, upto) = (own.common_prefix(theirs), theirs.last.1);
         self.phase = TakeoverPhase::Fetching { from, reports, upto };
-        chunk.advance(committed.min(keep), cx);
+        chunk.commit_up_to(committed.min(keep), cx);
         chunk.truncate_tail(keep, OnDurable::None, cx);
         self.followers.set_acked(cx.id, keep);
         self.continue_fetching(chunk, cx);
@@ -230,12 +230,12 @@ impl Primary {
 
     /// This store has the adopted list. Makes each replica remove the records that are not in it.
     fn align(&mut self, chunk: &mut ChunkMut, reports: BTreeMap<StoreId, TailReport>, cx: &mut Context) {
-        chunk.advance(reports.values().map(|r| r.committed).max().unwrap_or_default(), cx);
+        chunk.commit_up_to(reports.values().map(|r| r.committed).max().unwrap_or_default(), cx);
         let adopted = TailReport::of(&chunk.state);
         self.followers.set_acked(cx.id, chunk.durable);
         let mut awaiting = BTreeSet::new();
         for (member, report) in reports {
-            let keep = adopted.common(&report);
+            let keep = adopted.common_prefix(&report);
             self.followers.set_acked(member, keep);
             if report.last.1 > keep {
                 awaiting.insert(member);
@@ -273,7 +273,7 @@ impl Primary {
         let clients = lost.flat_map(|(_, writers)| writers).map(|writer| writer.reply_to());
         cx.reply_all(clients, refused(Code::Reconfiguring, chunk.handle()));
         for follower in self.followers.iter() {
-            self.send_again(chunk, follower.store, cx);
+            self.retransmit(chunk, follower.store, cx);
         }
         self.try_commit(chunk, cx);
         chunk.resume(cx);

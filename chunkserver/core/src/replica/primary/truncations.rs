@@ -37,7 +37,7 @@ impl Primary {
         // First make the fork that a snapshot may need, since the masters shorten the chunk only after that.
         // If nothing but a snapshot refers to the chunk any more, the masters' response marks it as deleted,
         // whether or not this store knew of the snapshot.
-        if !self.is_after_snapshot(chunk, request.snapshot, cx) {
+        if !self.ensure_snapshot_fork(chunk, request.snapshot, cx) {
             return chunk.park(request, cx);
         }
         if Mutant::CutUnasked.on() {

@@ -27,8 +27,7 @@ impl Primary {
         };
         let length = chunk.state.length_with_tail();
         let writer = Writer::of(&request, chunk.config(), length);
-        match remembered_answer(&chunk.state, id, chunk.config().members.len())
-            .filter(|_| !Mutant::NoAnswers.on())
+        match cached_reply(&chunk.state, id, chunk.config().members.len()).filter(|_| !Mutant::NoAnswers.on())
         {
             Some(Ok(msg)) => return cx.answer_write(handle, writer, msg),
             Some(Err(code)) => return cx.refuse(&request, code),
@@ -45,14 +44,14 @@ impl Primary {
             return cx.refuse(&request, Code::ClientEnded);
         }
         if self.pauses.delays_write() && !Mutant::AdmitWhileJoining.on()
-            || !self.is_after_snapshot(chunk, request.snapshot, cx)
+            || !self.ensure_snapshot_fork(chunk, request.snapshot, cx)
             || !self.is_length_confirmed(chunk, cx)
         {
             return chunk.park(request, cx);
         }
         let at = offset.unwrap_or(length);
         let end = at + len as u64;
-        let can_remember = chunk.state.can_remember(id, lowest);
+        let can_cache_reply = chunk.state.can_cache_reply(id, lowest);
         let refused = match (chunk.config().sealed, offset) {
             _ if self.is_deleted && !Mutant::GoneAdmits.on() => Some(Code::NoSuchChunk),
             _ if self.pauses.is_sealing() => Some(Code::Sealed),
@@ -62,26 +61,28 @@ impl Primary {
             // masters, and readers would keep stale cached data.
             (Some(_), Some(_)) if create.as_ref().is_some_and(|c| c.sealed.is_none()) => Some(Code::Sealed),
             _ if end > CHUNK_BYTES_MAX => Some(Code::ChunkFull),
-            _ if chunk.state.tail.len() >= CHUNK_WINDOW || cx.store.log.admits_no_more() => Some(Code::Busy),
+            _ if chunk.state.tail.len() >= CHUNK_WINDOW || cx.store.log.is_backlogged() => Some(Code::Busy),
             // The reply cache is full, so a retry of this write would be applied twice. An append can go to
             // the next chunk. A write at an offset must wait until cached replies expire.
-            (_, None) if !can_remember => Some(Code::ChunkFull),
-            (_, Some(_)) if !can_remember => Some(Code::Busy),
+            (_, None) if !can_cache_reply => Some(Code::ChunkFull),
+            (_, Some(_)) if !can_cache_reply => Some(Code::Busy),
             _ => None,
         };
         if let Some(code) = refused {
-            if !can_remember {
+            if !can_cache_reply {
                 // Free space in the reply cache by expiring idle clients, even if the chunk has few clients.
-                cx.watch_clients(handle, chunk.state.committed());
+                cx.schedule_client_expiry(handle, chunk.state.committed());
             }
             return cx.refuse(&request, code);
         }
         let class = if length == 0 { SpaceClass::First } else { SpaceClass::Normal };
         let place = match inline {
-            Some(_) if cx.store.has_room(len, class).is_err() => return cx.refuse(&request, Code::DiskFull),
+            Some(_) if cx.store.check_space(len, class).is_err() => {
+                return cx.refuse(&request, Code::DiskFull);
+            }
             Some(piece) => RecordPlace::Inline { data: Inline(request.data), crcs: piece.crcs.clone() },
-            None if cx.staged.complete(id) == Some(len) => cx.staged.claim(id),
-            None if cx.staged.want(id, len, handle) => return chunk.park(request, cx),
+            None if cx.staged.complete_len(id) == Some(len) => cx.staged.claim(id),
+            None if cx.staged.register_waiter(id, len, handle) => return chunk.park(request, cx),
             None => return cx.refuse(&request, Code::PieceMissing),
         };
         let origin = Origin { epoch: chunk.epoch(), incarnation: cx.store.config().incarnation };
@@ -89,7 +90,7 @@ impl Primary {
         self.replies.insert(id, vec![writer]);
         if chunk.state.tail.is_empty() {
             self.progress = cx.now;
-            self.await_answers(chunk, cx);
+            self.set_ack_timer(chunk, cx);
         }
         chunk.append(WriteOp { origin, serial, request: id, lowest, offset: at, len }, place, cx);
         self.sent_commit_point = chunk.state.committed();
@@ -160,7 +161,7 @@ impl Primary {
             self.followers.on_commit();
             self.creates_replicas = false;
             let resolves = chunk.state.committed() < self.recovered_upto && held >= self.recovered_upto;
-            chunk.advance(held, cx);
+            chunk.commit_up_to(held, cx);
             if resolves {
                 chunk.resume(cx);
             }
@@ -193,7 +194,7 @@ impl Primary {
         for to in chunk.others(cx.id) {
             cx.send(to, Peer::Commit { handle, epoch, committed, nonce: 0 });
         }
-        chunk.rest();
+        chunk.shrink_queues();
         if chunk.logged_commit < committed {
             chunk.log_commit(OnDurable::None, cx);
         }
@@ -202,7 +203,7 @@ impl Primary {
 
 /// The cached reply to a committed write, or `OutsideWindow` if it was evicted. `None` if the write is new or
 /// still in progress.
-pub(crate) fn remembered_answer(
+pub(crate) fn cached_reply(
     state: &ChunkState,
     request: RequestId,
     replicas: usize,

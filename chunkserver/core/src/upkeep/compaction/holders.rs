@@ -111,9 +111,9 @@ impl LiveRun {
         (handle, vec![Part::Extent(all, None)])
     }
 
-    /// Makes all extents refer to the copy of the blocks in `room`, and returns their references to the old blocks. `None`
+    /// Makes all extents refer to the copy of the blocks in `target`, and returns their references to the old blocks. `None`
     /// if the references have changed since the blocks were read.
-    pub fn move_to(&self, room: Blocks, chunks: &mut Chunks, cx: &mut Context) -> Option<Vec<Blocks>> {
+    pub fn move_to(&self, target: Blocks, chunks: &mut Chunks, cx: &mut Context) -> Option<Vec<Blocks>> {
         let handles: BTreeSet<_> = self.references.iter().map(|reference| reference.handle).collect();
         let now = self.run.references(handles.iter().copied(), chunks, &cx.store.alloc);
         let is_unchecked =
@@ -124,17 +124,17 @@ impl LiveRun {
         let mut freed = Freed::default();
         for Reference { handle, extent } in &self.references {
             let old = extent.blocks().expect("the extent is on disk");
-            let block = room.block + old.block - self.run.block;
+            let block = target.block + old.block - self.run.block;
             let moved =
-                Extent { location: Location::Disk { segment: room.segment, block }, ..extent.clone() };
+                Extent { location: Location::Disk { segment: target.segment, block }, ..extent.clone() };
             let mut replica = chunks.open(*handle).expect("its extents were just compared");
             replica.chunk.state_mut().extents.put_one(moved, &mut freed);
         }
         assert!(freed.shared.is_empty(), "extents are cut between blocks");
         let alloc = &mut cx.store.alloc;
-        for index in 0..room.count {
+        for index in 0..target.count {
             for _ in 1..alloc.references(self.run.segment, self.run.block + index) {
-                alloc.share(room.segment, room.block + index);
+                alloc.share(target.segment, target.block + index);
             }
         }
         Some(freed.free)

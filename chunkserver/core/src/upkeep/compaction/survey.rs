@@ -5,7 +5,7 @@
 //! cut the data into many extents, so they serve only a store that has too few long runs to begin with.
 
 use crate::store::Store;
-use crate::store::alloc::{Alloc, Blocks, PIECE_BLOCKS, ROOMY_BLOCKS, WINDOW_BLOCKS, Window};
+use crate::store::alloc::{Alloc, Blocks, LONG_RUN_BLOCKS, PIECE_BLOCKS, WINDOW_BLOCKS, Window};
 use crate::upkeep::mover::BYTES_MAX;
 use common::limits::BLOCK_BYTES;
 use std::collections::{BTreeSet, VecDeque};
@@ -16,11 +16,11 @@ const MOVED_BLOCKS_MAX: u64 = BYTES_MAX / BLOCK;
 /// A window is no victim if it has more than this many blocks of data for each block in holes.
 const COST_MAX: u64 = 15;
 /// A segment is a victim if at most this part of it (a quarter) is in use.
-const SEGMENT_PARTS: u64 = 4;
+const SPARSE_SEGMENT_DIVISOR: u64 = 4;
 /// A round takes at most this part (one half) of the long runs, and of all free space. Clients keep the rest.
-const ROOM_PARTS: u64 = 2;
+const FREE_SPACE_DIVISOR: u64 = 2;
 /// A store with fewer blocks than this in long runs may use small holes, for this many blocks in a round.
-const CRAMPED_BLOCKS: u64 = 4 * WINDOW_BLOCKS as u64;
+const LOW_SPACE_BLOCKS: u64 = 4 * WINDOW_BLOCKS as u64;
 /// Number of the best victims that a survey remembers.
 const CANDIDATES_MAX: usize = 1024;
 /// Work limit of one survey step, in runs plus windows. A step always finishes its current segment.
@@ -87,7 +87,7 @@ pub(super) struct Survey {
     goal: Goal,
     next_segment: u32,
     /// Blocks in long runs that new data may take, and all blocks that it may take.
-    room: u64,
+    long_run_blocks: u64,
     free: u64,
     candidates: BTreeSet<Candidate>,
     small_holes: Destinations,
@@ -100,8 +100,8 @@ impl Survey {
         Survey {
             goal,
             next_segment: 0,
-            room: store.room().0 / BLOCK,
-            free: store.free_for_new() / BLOCK,
+            long_run_blocks: store.remaining_space().0 / BLOCK,
+            free: store.unreserved_bytes() / BLOCK,
             candidates: BTreeSet::new(),
             small_holes: Destinations::default(),
             large_holes: Destinations::default(),
@@ -143,17 +143,17 @@ impl Survey {
                 window.live -= u64::from(part.count);
                 window.holes += if alloc.is_hole(run) { u64::from(part.count) } else { 0 };
                 match run.count {
-                    ROOMY_BLOCKS.. => self.long_runs.add(part, MOVED_BLOCKS_MAX),
+                    LONG_RUN_BLOCKS.. => self.long_runs.add(part, MOVED_BLOCKS_MAX),
                     _ if !alloc.is_hole(run) => {}
                     PIECE_BLOCKS.. => self.large_holes.add(part, MOVED_BLOCKS_MAX),
-                    _ => self.small_holes.add(part, CRAMPED_BLOCKS),
+                    _ => self.small_holes.add(part, LOW_SPACE_BLOCKS),
                 }
             }
         }
         if let Goal::EmptySegments(_) = self.goal {
             let live: u64 = windows.iter().map(|window| window.live).sum();
             let last = windows.last().map_or(first, |window| window.last);
-            if live * SEGMENT_PARTS <= all.count.into() {
+            if live * SPARSE_SEGMENT_DIVISOR <= all.count.into() {
                 self.propose(Candidate { cost: live, first, last, live, holes: 0 });
             }
             return seen;
@@ -177,9 +177,9 @@ impl Survey {
     pub fn plan(&self) -> Option<Plan> {
         let (small, large) = (&self.small_holes, &self.large_holes);
         match self.goal {
-            Goal::JoinHoles { .. } if self.room < CRAMPED_BLOCKS => self
+            Goal::JoinHoles { .. } if self.long_run_blocks < LOW_SPACE_BLOCKS => self
                 .choose(&[large], MOVED_BLOCKS_MAX)
-                .or_else(|| self.choose(&[large, small], CRAMPED_BLOCKS)),
+                .or_else(|| self.choose(&[large, small], LOW_SPACE_BLOCKS)),
             Goal::JoinHoles { .. } | Goal::EmptySegments(_) => self.choose(&[large], MOVED_BLOCKS_MAX),
             Goal::Any => self.choose(&[large, small], MOVED_BLOCKS_MAX),
         }
@@ -193,8 +193,8 @@ impl Survey {
         for victim in &self.candidates {
             let holes_left = in_holes - holes.iter().map(|kind| kind.blocks_in(victim)).sum::<u64>();
             let long_runs_left = in_long_runs - self.long_runs.blocks_in(victim);
-            let space = holes_left + long_runs_left.min(self.room / ROOM_PARTS);
-            if live + victim.live > space.min(self.free / ROOM_PARTS).min(moved_max) {
+            let space = holes_left + long_runs_left.min(self.long_run_blocks / FREE_SPACE_DIVISOR);
+            if live + victim.live > space.min(self.free / FREE_SPACE_DIVISOR).min(moved_max) {
                 continue;
             }
             (in_holes, in_long_runs) = (holes_left, long_runs_left);
@@ -211,7 +211,7 @@ impl Survey {
             }
         }
         // The rest of the last long run can become a hole. A round must gain more than that, or rounds might never end.
-        let gains = joined + live.min(in_holes) >= ROOMY_BLOCKS.into();
+        let gains = joined + live.min(in_holes) >= LONG_RUN_BLOCKS.into();
         if chosen == 0 || matches!(self.goal, Goal::JoinHoles { .. }) && !gains {
             return None;
         }

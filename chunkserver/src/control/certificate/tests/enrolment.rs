@@ -4,7 +4,7 @@ use crate::config::Config;
 use crate::control::Server;
 use crate::control::certificate;
 use crate::control::enrolment;
-use crate::directory::credential::{self, BEGUN_FILE, EARLIER_FILE, FILE};
+use crate::directory::credential::{self, EARLIER_FILE, FILE, PENDING_KEY_FILE};
 use common::wire::access::{AccessReply, AccessRequest};
 use common::wire::client_master::{MasterReply, MasterRequest};
 use common::{ClusterId, Code, PeerIdentity, Principal, PublicKey, ServerId};
@@ -112,7 +112,7 @@ async fn clients_see_the_earlier_certificate_until_a_rotation_is_over() {
     let master = Arc::new(Master::default());
     let credentials = Credentials::from(Credential::of(&of_master).unwrap());
     let server = start(&[&own, &copy, &foreign], &master, credentials.clone()).await;
-    let renew = async || certificate::renew(&server, &server.own.copy().unwrap()).await.unwrap();
+    let renew = async || certificate::renew(&server, &server.credential.copy().unwrap()).await.unwrap();
     // The certificates on disk, and how many authorities they trust.
     let state = || {
         let all = [FILE, EARLIER_FILE].map(|name| {
@@ -137,9 +137,11 @@ async fn clients_see_the_earlier_certificate_until_a_rotation_is_over() {
     assert_eq!(state(), [Some((false, 2)), Some((true, 2))]);
     // The same after a restart.
     let restarted = credential::read(copy.path()).unwrap().unwrap();
-    assert!(restarted.earlier.is_some() && restarted.latest.text == server.own.copy().unwrap().latest.text);
+    assert!(
+        restarted.earlier.is_some() && restarted.latest.text == server.credential.copy().unwrap().latest.text
+    );
 
-    let mut ended = server.own.trust_ended();
+    let mut ended = server.credential.trust_ended();
     master.trusts(&[&new]);
     renew().await;
     assert_eq!(state(), [Some((false, 1)), None]);
@@ -158,21 +160,21 @@ async fn a_running_chunkserver_gets_its_certificate_for_the_same_key_after_a_cra
     master.trusts(&[&authority]);
     let dirs: [TempDir; 2] = new_dirs();
     let server = start(&[&dirs[0], &dirs[1]], &master, Credentials::default()).await;
-    server.own.set_permissive(true);
+    server.credential.set_permissive(true);
     master.refusals.lock().push(Code::NoRight);
-    assert!(enrolment::look(&server).await.is_err());
-    assert!(server.own.copy().is_none() && credential::read(dirs[0].path()).unwrap().is_none());
+    assert!(enrolment::poll(&server).await.is_err());
+    assert!(server.credential.copy().is_none() && credential::read(dirs[0].path()).unwrap().is_none());
     // The answer was lost, and one of the disks, too.
-    std::fs::remove_file(dirs[0].path().join(BEGUN_FILE)).unwrap();
+    std::fs::remove_file(dirs[0].path().join(PENDING_KEY_FILE)).unwrap();
     let restarted = start(&[&dirs[0], &dirs[1]], &master, Credentials::default()).await;
     enrolment::finish(&restarted).await;
 
     let keys = master.enrolled.lock().clone();
     assert!(keys.len() == 2 && keys[0] == keys[1]);
-    let credential = restarted.own.to_others.get().expect("it has a certificate");
+    let credential = restarted.credential.to_others.get().expect("it has a certificate");
     assert_eq!((credential.principal(), credential.key()), (Some(SERVER), Some(keys[0])));
     for dir in &dirs {
         assert_eq!(credential::read(dir.path()).unwrap().unwrap().latest.credential.key(), Some(keys[0]));
-        assert!(!dir.path().join(BEGUN_FILE).exists());
+        assert!(!dir.path().join(PENDING_KEY_FILE).exists());
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::config::Config;
 use crate::directory;
-use crate::io::descriptors::Files;
+use crate::io::descriptors::FdLimits;
 use crate::io::disk::Engine;
 use crate::shard::outgoing;
 use crate::shard::{self, FromShard, ShardHandle, ToShard};
@@ -62,7 +62,7 @@ fn start_as(with: Credentials, engine: &str) -> (TempDir, ShardHandle) {
         4 << 20
     );
     let config: Config = toml::from_str(&text).unwrap();
-    let files = Files::allowed(1);
+    let files = FdLimits::allowed(1);
     let opened = directory::open(dir.path(), &config, files, 7, None).unwrap();
     let shard = shard::start(0, opened, &config, files, with, Default::default()).unwrap();
     shard.to.send(ToShard::Begin(StoreId(1), CLUSTER, SessionId(1), ChunkHandle(1))).ok().unwrap();
@@ -205,7 +205,7 @@ async fn in_a_permissive_cluster_a_store_is_called_without_tls_only_if_it_has_no
         let (_dir, shard) = start_as(with, "auto");
         let call = outgoing::connect(shard.addr, ServerId(1), &own, Engine::Threads);
         let called = LocalSet::new().run_until(call).await;
-        assert_eq!(called.is_ok_and(|sock| !sock.is_sealed()), is_called);
+        assert_eq!(called.is_ok_and(|sock| !sock.is_tls()), is_called);
         shard.to.send(ToShard::Stop).ok().unwrap();
     }
 }
