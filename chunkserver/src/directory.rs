@@ -99,7 +99,6 @@ fn is_first(generation: &u16) -> bool {
 /// A directory that is locked by this process.
 pub struct DataDir {
     pub path: PathBuf,
-    /// The content of `meta.toml`.
     pub meta: Meta,
     pub recovered: Recovered,
     /// Files that are open for I/O, with their locks.
@@ -108,7 +107,6 @@ pub struct DataDir {
     pub files: KnownFiles,
     /// The lock on the file `LOCK`, which names the process that holds the directory.
     pub lock: File,
-    /// Device and inode of the directory.
     pub dev_ino: (u64, u64),
 }
 

@@ -63,7 +63,6 @@ pub enum ToShard {
     /// The masters have registered the store: its id, the cluster, the lease, and the next chunk that they will
     /// create.
     Begin(StoreId, ClusterId, SessionId, ChunkHandle),
-    /// An event for the node.
     Node(Input),
     /// All stores and their addresses.
     Table(Vec<StoreInfo>),
@@ -86,7 +85,6 @@ pub enum ToShard {
 
 /// Messages from a shard to the control thread.
 pub enum FromShard {
-    /// A request to the masters.
     Query(MasterQuery),
     /// The lease was extended, or is over.
     Lease(LeaseEvent),
@@ -96,7 +94,6 @@ pub enum FromShard {
     Failed(String),
 }
 
-/// A report of a shard about its lease.
 pub enum LeaseEvent {
     /// The answer to a heartbeat has taken effect.
     Renewed(Renewed),
@@ -114,7 +111,6 @@ pub struct Report {
     pub counters: Counters,
     /// Incoming connections.
     pub connections: usize,
-    /// The shard's I/O backend.
     pub engine: Engine,
 }
 
@@ -122,13 +118,10 @@ pub struct Report {
 pub struct ShardHandle {
     /// Position of the store in the configuration.
     pub index: usize,
-    /// Sends messages to the shard.
     pub to: mpsc::UnboundedSender<ToShard>,
-    /// Receives messages from the shard.
     pub from: mpsc::UnboundedReceiver<FromShard>,
     /// Address of the store's data port.
     pub addr: SocketAddr,
-    /// Content of `meta.toml`.
     pub meta: Meta,
     pub path: PathBuf,
     /// The files in the data directory, watched for loss.
@@ -140,9 +133,7 @@ pub struct ShardHandle {
     /// Proves to the store that a client may read its files, and to the client that this is the store. Only used in a
     /// cluster with certificates.
     pub ticket: FileTicket,
-    /// Device and inode of the directory.
     pub dev_ino: (u64, u64),
-    /// The store's share of the space on the disk.
     pub share: DiskShare,
     /// The position of the last truncation that the masters have reported to this store.
     pub truncation_cursor: TruncationCursor,
@@ -178,7 +169,6 @@ pub struct Shard {
     pub table: RefCell<HashMap<StoreId, (SocketAddr, ServerId)>>,
     /// The callers that the store serves, in a cluster with certificates.
     pub served: RefCell<Option<ServedCallers>>,
-    /// Notified when the first access list has arrived.
     access_list_ready: Notify,
     /// How often the lease was renewed.
     pub renewals: Cell<u64>,
@@ -186,7 +176,6 @@ pub struct Shard {
     leased_until: Cell<Time>,
     /// Limits how often refused callers are logged.
     pub refusals: RefCell<LogThrottle>,
-    /// Notified when a new table of stores has arrived.
     pub table_changed: Notify,
     /// Requests and disk operations since the store was opened.
     pub counters: RefCell<Counters>,
@@ -421,7 +410,6 @@ impl Shard {
         self.access_list_ready.notify_one();
     }
 
-    /// Closes the incoming connections that match the predicate.
     fn end_conns(&self, is_ended: impl Fn(&Queue) -> bool) {
         self.conns.borrow().values().filter(|conn| is_ended(conn)).for_each(|conn| conn.end());
     }

@@ -145,7 +145,6 @@ impl Chunks {
         true
     }
 
-    /// The chunks whose validity tokens no longer hold.
     pub fn take_invalidated(&mut self) -> impl Iterator<Item = ChunkHandle> {
         self.changes.take_invalidated()
     }

@@ -76,7 +76,6 @@ pub enum Input {
     /// The masters have registered the store, and given it a lease, which the code calls a session. The
     /// store serves when they have renewed it for the first time.
     Registered {
-        /// Number of the lease.
         session: SessionId,
         /// The next chunk that the masters create will have this handle or a higher one.
         next_chunk: ChunkHandle,
@@ -139,20 +138,16 @@ pub enum Input {
 pub enum Output {
     /// Updates the validity table, which clients on this host read. Updates are carried out in order.
     Validity(ValidityUpdate),
-    /// A response to a client.
     Reply {
         conn: ConnId,
         /// Number of the request on this connection.
         request: u64,
         msg: ClientChunkReply,
-        /// The payload, in parts.
         data: Vec<Bytes>,
     },
-    /// A message to another store.
     Peer {
         to: StoreId,
         msg: Peer,
-        /// The payload, in parts.
         data: Vec<Bytes>,
     },
     /// A request to the masters. `MasterQuery::answer` turns the response into an input.
@@ -294,7 +289,6 @@ pub enum QueryKind {
     /// The primary admits no more writes, so the chunk can be sealed at this length.
     Seal {
         epoch: Epoch,
-        /// Length of the chunk in bytes.
         length: u64,
         /// Sequence number of the last write.
         serial: Serial,
@@ -313,13 +307,7 @@ pub enum QueryKind {
     /// is?
     Fork { epoch: Epoch },
     /// All replicas have made the copy for a snapshot, and nothing was written in the meantime.
-    Forked {
-        epoch: Epoch,
-        /// Handle of the fork.
-        to: ChunkHandle,
-        /// Length of the fork in bytes.
-        length: u64,
-    },
+    Forked { epoch: Epoch, to: ChunkHandle, length: u64 },
     /// The primary has paused writes, and the strips contain all of them. The masters can switch to the strips.
     Switch {
         /// The epoch of the conversion.
@@ -356,7 +344,6 @@ pub enum QueryKind {
 pub enum FileRef {
     /// A segment of the log, by its slot in the ring.
     Log(u32),
-    /// An extent segment.
     Extents(u32),
     /// One of the two checkpoint files.
     Checkpoint(u32),
@@ -365,7 +352,6 @@ pub enum FileRef {
 /// Identifies a disk operation until it is complete.
 pub type Token = u64;
 
-/// A disk operation.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DiskOp {
     /// Identifies the operation in `DiskDone`.
@@ -394,16 +380,12 @@ pub enum DiskKind {
     /// Makes all completed writes to this file durable.
     Sync,
     /// Creates a file with allocated space, durably and including its directory entry. It reads as zeros.
-    Allocate {
-        /// Size of the file in bytes.
-        len: u64,
-    },
+    Allocate { len: u64 },
     /// Truncates the file to 0 bytes, which frees its space. This need not be durable, since the file
     /// contains no data.
     Release,
 }
 
-/// The result of a disk operation.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DiskDone {
     pub token: Token,

@@ -50,7 +50,6 @@ pub struct Node {
 }
 
 impl Node {
-    /// Creates the node of a recovered store.
     pub fn new(id: StoreId, mut recovered: Recovered) -> Node {
         let chunks = Chunks::recovered(recovered.chunks);
         let is_note = |handle: &ChunkHandle, epoch: &mut Epoch| {

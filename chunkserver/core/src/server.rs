@@ -26,7 +26,6 @@ const DIR_TIMEOUT_MS: u64 = 120_000;
 /// The server that a data directory belongs to, as recorded in the directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DirOwner {
-    /// The directory's own uuid.
     pub uuid: u128,
     /// Whether the masters have assigned the directory a store id.
     pub is_known: bool,
@@ -57,7 +56,6 @@ pub fn wait_for_directories(answered: &[DirOwner], unanswered: usize, waited: Sp
 
 #[derive(Clone, Debug)]
 enum StoreStatus {
-    /// The store is being opened for the first time.
     Opening,
     /// The store was opened at this time.
     Serving(Time),
@@ -84,7 +82,6 @@ impl Stores {
         Stores(vec![(StoreStatus::Opening, Span(0)); stores])
     }
 
-    /// A store was opened.
     pub fn on_opened(&mut self, store: usize, now: Time) {
         self.0[store].0 = StoreStatus::Serving(now);
     }

@@ -354,12 +354,10 @@ impl Strips {
         self.gathers.on_data(cx.id, number, position, read.map(join_pieces), chunks, cx);
     }
 
-    /// Handles the timeout of a gather.
     pub fn on_gather_timer(&mut self, number: u64, chunks: &Chunks, cx: &mut Context) {
         self.gathers.on_timer(number, chunks, cx);
     }
 
-    /// The connection to a store has broken.
     pub fn on_connection_lost(&mut self, store: StoreId, chunks: &Chunks, cx: &mut Context) {
         self.gathers.on_connection_lost(store, chunks, cx);
     }

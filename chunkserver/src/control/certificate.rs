@@ -17,7 +17,6 @@ use tokio::task::JoinSet;
 
 /// Interval between checks of the certificate while the masters report no change.
 pub const PERIOD: Duration = Duration::from_secs(3600);
-/// Pause before another attempt.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Data directories that take longer than this are left out.
 const DISK_TIMEOUT: Duration = Duration::from_secs(2);

@@ -42,7 +42,6 @@ pub struct Lease<'a> {
     pub events: &'a mut mpsc::UnboundedReceiver<LeaseEvent>,
     /// Why the disk has failed.
     pub failed: &'a Mutex<Option<String>>,
-    /// Makes the next heartbeat go out at once.
     pub heartbeat_now: &'a Notify,
     /// Whether the masters decode the trailing fields that newer versions added (`Late`). The first heartbeat
     /// tries them, or the store would serve without the fences.

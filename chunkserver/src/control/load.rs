@@ -11,7 +11,6 @@ use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// Pause between two reports.
 const REPORT_INTERVAL: Duration = Duration::from_millis(FIGURES_MS);
 /// A report without a response within this time is not repeated: the next one contains the same counters.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);

@@ -206,7 +206,6 @@ impl MasterStateFile {
         }
     }
 
-    /// Writes the file, if its content has changed.
     fn write(&mut self) {
         let now = (self.newest, self.addrs.clone());
         if now == self.written {

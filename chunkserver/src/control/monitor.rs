@@ -236,7 +236,6 @@ fn figures(report: &Report) -> StoreFigures {
     }
 }
 
-/// The routes of the chunkserver's HTTP server.
 pub fn routes(monitor: Arc<Monitor>) -> Routes {
     Arc::new(move |request| {
         let answer = http::answer(request, || monitor.ready(), |page| monitor.export(page));

@@ -17,7 +17,6 @@ use tokio::sync::mpsc;
 /// A store that stops waits this long for the masters to record its last position.
 const LAST_REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The reports of one store.
 pub struct PositionReports {
     dir: PathBuf,
     to: mpsc::UnboundedSender<ToShard>,
@@ -29,7 +28,6 @@ pub struct PositionReports {
 }
 
 impl PositionReports {
-    /// The reports of a store that was just opened.
     pub fn new(shard: &ShardHandle) -> PositionReports {
         PositionReports {
             dir: shard.path.clone(),

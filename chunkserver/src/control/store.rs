@@ -43,7 +43,6 @@ struct Shared {
     current: Mutex<(StoreId, SessionId)>,
     /// Why the disk has failed.
     failed: Mutex<Option<String>>,
-    /// Makes the next heartbeat go out at once.
     heartbeat_now: Notify,
 }
 
@@ -273,7 +272,6 @@ async fn keep_session(
     }
 }
 
-/// Logs why a store has no lease yet.
 fn log_retry_reason(reason: &RetryReason, shard: &ShardHandle, has_certificate: bool) {
     match reason {
         // Logged for all stores together.

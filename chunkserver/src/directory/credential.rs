@@ -12,7 +12,6 @@ use std::sync::Arc;
 use std::time::SystemTime;
 use tokio::sync::watch;
 
-/// Name of the file in a data directory.
 pub const FILE: &str = "credential.toml";
 /// While the authority is being rotated, this file has the server's certificate of the earlier authority.
 pub const EARLIER_FILE: &str = "credential-earlier.toml";
@@ -31,7 +30,6 @@ pub struct CredentialText {
     pub credential: Arc<Credential>,
 }
 
-/// A copy of the credential.
 #[derive(Clone)]
 pub struct CredentialCopy {
     /// The latest certificate. The masters must see it before trust in the earlier authority can end.
@@ -116,7 +114,6 @@ pub fn replace(dir: &Path, copy: &CredentialCopy) -> anyhow::Result<()> {
 /// The credential of a running server. It is empty in an open cluster, and can be renewed.
 #[derive(Default)]
 pub struct OwnCredential {
-    /// For connections with the masters.
     pub to_masters: Credentials,
     /// For connections with clients and other stores.
     pub to_others: Credentials,

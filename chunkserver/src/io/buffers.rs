@@ -72,7 +72,6 @@ impl Drop for HugePage {
     }
 }
 
-/// Buffers that are kept for reuse.
 struct Pool {
     pieces: Vec<AlignedBuf>,
     /// How many buffers at the start of `pieces` have been unused since `counted_at`.

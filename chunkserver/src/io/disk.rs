@@ -46,7 +46,6 @@ struct OpenFile {
 /// A file that an operation on another thread can use as well.
 type SharedFile = Arc<File>;
 
-/// The disk of one store.
 pub struct Disk {
     engine: Engine,
     dir: PathBuf,
@@ -54,7 +53,6 @@ pub struct Disk {
     files: RefCell<BTreeMap<FileRef, Rc<OpenFile>>>,
 }
 
-/// The path of a file of the store.
 pub fn path_of(dir: &Path, file: FileRef) -> PathBuf {
     match file {
         FileRef::Log(n) => dir.join(format!("log/{n:04}")),
@@ -171,7 +169,6 @@ impl Disk {
         Ok(open)
     }
 
-    /// Carries out an operation.
     pub async fn perform(&self, file: FileRef, kind: DiskKind) -> Result<Bytes, String> {
         let verb = verb(&kind);
         let about = |e| format!("{verb} {}: {e}", path_of(&self.dir, file).display());

@@ -97,7 +97,6 @@ impl Io {
         Ok((got > 0).then(|| buf[0]))
     }
 
-    /// Sends all of this data.
     async fn send_all(&self, mut data: Vec<Bytes>) -> io::Result<()> {
         data.retain(|part| !part.is_empty());
         while !data.is_empty() {
@@ -133,7 +132,6 @@ impl Io {
 }
 
 impl Sock {
-    /// Takes over a connected socket.
     pub fn new(stream: TcpStream, engine: Engine) -> io::Result<Sock> {
         Ok(Sock { io: Io::new(stream, engine)?, tls: Rc::default() })
     }
@@ -341,7 +339,6 @@ impl Sock {
         }
     }
 
-    /// Whether the connection uses TLS.
     pub fn is_tls(&self) -> bool {
         self.tls.borrow().is_some()
     }
@@ -350,7 +347,6 @@ impl Sock {
         self.tls.borrow_mut().as_mut().map(with)
     }
 
-    /// Sends all of this data.
     pub async fn send_all(&self, data: Vec<Bytes>) -> io::Result<()> {
         if !self.is_tls() {
             return self.io.send_all(data).await;
@@ -373,7 +369,6 @@ impl Sock {
     }
 }
 
-/// Whether the other side has closed the connection.
 fn has_hung_up(socket: &Socket) -> bool {
     let flags = RecvFlags::PEEK | RecvFlags::DONTWAIT;
     match rustix::net::recv(socket, &mut [0u8; 1][..], flags) {
@@ -426,7 +421,6 @@ pub enum Listener {
 }
 
 impl Listener {
-    /// Takes over a listening socket.
     pub fn new(listener: std::net::TcpListener, engine: Engine) -> io::Result<Listener> {
         Ok(match engine {
             Engine::Uring => Listener::Ring(Rc::new(listener)),
@@ -437,7 +431,6 @@ impl Listener {
         })
     }
 
-    /// The next connection.
     pub async fn accept(&self) -> io::Result<TcpStream> {
         match self {
             Listener::Ring(listener) => ring::accept(listener.clone()).await,

@@ -17,7 +17,6 @@ const SMALL_BYTES: usize = 64 * 1024;
 /// Space for what TLS itself sends from time to time, such as a new key.
 const SPARE_BYTES: usize = 64;
 
-/// The TLS state of a connection.
 pub struct TlsSession {
     tls: Tls,
     /// `incoming[from..to]` was received and not yet decrypted.
@@ -26,7 +25,6 @@ pub struct TlsSession {
     to: usize,
 }
 
-/// Where to receive more data.
 pub struct RecvBuffer {
     pub buf: AlignedBuf,
     pub from: usize,

@@ -32,7 +32,6 @@ pub struct Counters {
     pub writes: Histogram,
     /// Latencies of disk operations, as in `DISK_OPS`.
     pub disk: [Histogram; DISK_OPS.len()],
-    /// Disk operations that have failed.
     pub disk_errors: u64,
     /// Reports to the masters that a replica is slow.
     pub slow_replicas: u64,
@@ -40,7 +39,6 @@ pub struct Counters {
     pub copied_out: u64,
     /// Refused requests of clients.
     pub refusals: Refusals,
-    /// Requests of clients that took long.
     pub slow: SlowRequests,
 }
 
@@ -67,12 +65,10 @@ impl Counters {
         }
     }
 
-    /// Counts a request to the masters.
     pub fn on_query(&mut self, kind: &QueryKind) {
         self.slow_replicas += u64::from(matches!(kind, QueryKind::Slow { .. }));
     }
 
-    /// Counts a completed disk operation.
     pub fn on_disk(&mut self, op: Option<usize>, began: Instant, is_done: bool) {
         if let Some(op) = op {
             self.disk[op].add_time(began.elapsed().as_micros() as u64);

@@ -184,7 +184,6 @@ impl Queue {
         }
     }
 
-    /// Whether the connection has ended.
     pub fn is_closed(&self) -> bool {
         self.closed.get()
     }

@@ -26,7 +26,6 @@ pub struct IncomingFrame {
     pub payload: Bytes,
 }
 
-/// Receives frames from a socket.
 pub struct Reader {
     sock: Sock,
     /// `buf[from..to]` was received and not yet consumed.

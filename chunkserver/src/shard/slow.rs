@@ -18,7 +18,6 @@ pub struct PendingRequest {
     pub request: Option<RequestId>,
 }
 
-/// A request that took long.
 #[derive(Clone, Copy, Debug)]
 pub struct SlowEntry {
     pub began: PendingRequest,
@@ -47,7 +46,6 @@ impl SlowEntry {
     }
 }
 
-/// The last requests that took long.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SlowRequests {
     /// Number of slow requests since the shard was started.

@@ -41,7 +41,6 @@ struct PendingComparison {
     has_answer: bool,
 }
 
-/// The comparisons that are in progress.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Comparisons {
     open: BTreeMap<ChunkHandle, PendingComparison>,

@@ -67,7 +67,6 @@ impl Context {
         self.out.push(Output::Reply { conn, request, msg, data: vec![] });
     }
 
-    /// Gives several clients the same response.
     pub fn reply_all(&mut self, clients: impl IntoIterator<Item = ReplyTo>, msg: ClientChunkReply) {
         clients.into_iter().for_each(|client| self.reply(client, msg.clone()));
     }
@@ -77,7 +76,6 @@ impl Context {
     }
 }
 
-/// A refusal that names a chunk.
 pub(crate) fn refused(code: Code, handle: ChunkHandle) -> ClientChunkReply {
     ClientChunkReply::Refused(Refusal::new(code, handle))
 }

@@ -42,7 +42,6 @@ pub struct StagedPiece {
     pub upstream: Option<Upstream>,
 }
 
-/// The staged fragments of one write.
 #[derive(Clone, Debug)]
 pub struct StagedWrite {
     total: u32,
@@ -54,7 +53,6 @@ pub struct StagedWrite {
     pieces: BTreeMap<u16, StagedPiece>,
 }
 
-/// All staged data of a store.
 #[derive(Clone, Debug, Default)]
 pub struct StagedPieces {
     writes: BTreeMap<RequestId, StagedWrite>,
@@ -137,7 +135,6 @@ impl StagedPieces {
         Ok(blocks)
     }
 
-    /// Marks a fragment as written to disk.
     pub fn mark_written(&mut self, request: RequestId, index: u16) {
         if let Some(piece) = self.get_mut(request, index) {
             piece.written = true;

@@ -12,7 +12,6 @@ pub(crate) enum Timer {
     IdleCommit(ChunkHandle),
     /// The lease of a removed replica may have ended.
     FenceWait(ChunkHandle),
-    /// A request to the masters must be repeated.
     RetryQuery(ChunkHandle),
     /// The primary has not answered a read's request for the commit point.
     Read(ChunkHandle),
@@ -101,7 +100,6 @@ impl Timers {
         self.repeating.contains_key(&timer)
     }
 
-    /// When the next timer fires.
     pub fn first(&self) -> Option<Time> {
         self.set.first().map(|(at, _)| *at)
     }

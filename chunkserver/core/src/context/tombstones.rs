@@ -53,7 +53,6 @@ impl Tombstones {
         handle < self.horizon
     }
 
-    /// Sets the tombstone of a chunk, or raises it.
     pub fn raise(&mut self, handle: ChunkHandle, epoch: Epoch) {
         let tombstone = self.min_epochs.entry(handle).or_insert(epoch);
         *tombstone = epoch.max(*tombstone);
@@ -96,7 +95,6 @@ impl Tombstones {
         self.since = queued;
     }
 
-    /// The horizon, for the checkpoint.
     pub fn horizon(&self) -> ChunkHandle {
         self.horizon
     }

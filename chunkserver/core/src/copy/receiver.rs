@@ -169,7 +169,6 @@ impl IncomingCopy {
     }
 }
 
-/// The chunks that are being copied to this store.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct IncomingCopies(BTreeMap<ChunkHandle, IncomingCopy>);
 

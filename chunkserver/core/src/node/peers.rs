@@ -17,7 +17,6 @@ use common::wire::chunk_chunk::{ASK_LAST_RECORD, Peer};
 use common::{ChunkHandle, Code, Epoch, Serial, StoreId};
 
 impl Node {
-    /// Handles a message of another store.
     pub(super) fn on_peer_message(&mut self, from: StoreId, msg: Peer, data: Bytes) {
         let has_failed = self.has_failed();
         let is_refused = (has_failed || self.is_self_fenced) && self.refuse_while_self_fenced(from, &msg);

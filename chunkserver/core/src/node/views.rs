@@ -14,7 +14,6 @@ use std::ops::Bound;
 /// A chunk as administrators see it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChunkView {
-    /// The chunk's configuration on this store.
     pub config: ChunkConfig,
     /// Length of the committed data in bytes.
     pub length: u64,
@@ -24,7 +23,6 @@ pub struct ChunkView {
     pub durable: Serial,
 }
 
-/// Statistics of a store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
     /// Number of replicas and strips.
@@ -41,7 +39,6 @@ pub struct Stats {
     pub log_bytes: u64,
     /// Everything that the store has acknowledged is before this position of its log.
     pub log_position: u64,
-    /// Bytes of staged data.
     pub staged_bytes: u64,
     /// Number of the latest snapshot that the store knows of.
     pub snapshot: u64,
@@ -178,7 +175,6 @@ impl Node {
         self.cx.store.log.is_idle() && self.upkeep.checkpoint.is_idle()
     }
 
-    /// Whether a round of compaction is in progress.
     pub fn is_compacting(&self) -> bool {
         self.upkeep.mover.compaction.is_running()
     }

@@ -95,7 +95,6 @@ impl Changes {
         }
     }
 
-    /// The chunks that were touched since the last call.
     pub fn take_invalidated(&mut self) -> impl Iterator<Item = ChunkHandle> {
         self.invalidated.drain(..)
     }

@@ -132,7 +132,6 @@ impl Chunk {
         self.durable < self.state.last_point().1 || !self.queue.is_empty() || !self.waiting.is_empty()
     }
 
-    /// The last record that is durable on this store.
     pub fn durable_point(&self) -> LogPoint {
         self.state.tail_record(self.durable).map_or(self.state.last, |r| (r.op.origin, r.op.serial))
     }

@@ -72,7 +72,6 @@ impl ReplicaMut<'_> {
         }
     }
 
-    /// The fork is durable on this store.
     pub fn on_fork_durable(&mut self, epoch: Epoch, to: ChunkHandle, target: ForkTarget, cx: &mut Context) {
         let chunk = &mut self.chunk;
         match self.primary {

@@ -114,7 +114,6 @@ impl ChunkMut<'_> {
 }
 
 impl ReplicaMut<'_> {
-    /// A write is durable on this store.
     pub fn on_write_durable(&mut self, point: LogPoint, cx: &mut Context) {
         let (origin, serial) = point;
         let chunk = &mut self.chunk;

@@ -14,7 +14,6 @@ use common::{Code, Epoch, Mutant, Refusal, StoreId};
 /// A read waits this long for the primary's commit point, in milliseconds, before it is refused.
 const COMMIT_POINT_TIMEOUT_MS: u64 = 300;
 
-/// A read that waits for the primary's commit point.
 #[derive(Clone, Debug)]
 pub(super) struct PendingRead {
     nonce: u64,

@@ -34,7 +34,6 @@ pub(crate) struct Apply {
 }
 
 impl Chunk {
-    /// Refuses a message of a primary.
     pub fn refuse_apply(&self, to: StoreId, code: Code, cx: &mut Context) {
         cx.refuse_apply(to, self.handle(), Some(&self.state), code);
     }
@@ -49,7 +48,6 @@ impl Chunk {
 }
 
 impl ChunkMut<'_> {
-    /// The primary sends a write.
     pub fn on_apply(&mut self, apply: Apply, cx: &mut Context) {
         let from = apply.write.from;
         if let Err(code) = self.accept(apply, cx) {

@@ -15,7 +15,6 @@ const IN_USE_LIMIT: Span = Span::from_ms(5 * SESSION_MS);
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Registration {
-    /// Whether the chunkserver has a certificate.
     pub has_certificate: bool,
     /// How often the masters had been recovered when they gave the store its last lease.
     pub generation: u16,
@@ -23,7 +22,6 @@ pub struct Registration {
     in_use_since: Option<Time>,
 }
 
-/// The next step of a registration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NextStep {
     /// The masters have given the store this lease, and will give the next chunk this handle or a higher one.

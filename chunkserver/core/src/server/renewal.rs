@@ -14,7 +14,6 @@ use common::wire::strips::JobPart;
 use common::{ChunkHandle, Mutant, SessionId, Span, Time};
 use std::collections::BTreeSet;
 
-/// The masters' answer to a heartbeat.
 #[derive(Clone, Debug, PartialEq)]
 pub struct HeartbeatAnswer {
     /// The lease that the heartbeat named.
@@ -125,7 +124,6 @@ pub(crate) struct Lease {
 }
 
 impl Lease {
-    /// The lease that the store received last.
     pub fn session(&self) -> SessionId {
         self.session
     }
@@ -156,7 +154,6 @@ impl Lease {
         (self.is_over, self.held, self.extension) = (true, None, None);
     }
 
-    /// Handles the masters' answer to a heartbeat.
     pub fn on_answer(&mut self, answer: HeartbeatAnswer) -> Vec<RenewalStep> {
         let HeartbeatAnswer { session, sent, renewal, truncated, truncation_cursor, jobs, fences } = answer;
         // A reply proves that the store has registered for this lease.
@@ -197,7 +194,6 @@ impl Lease {
         steps
     }
 
-    /// A removal is durable.
     pub fn on_durable(&mut self, removal: ReplicaRemoval) -> Vec<RenewalStep> {
         // The masters repeat a removal until it is confirmed, so it may have been carried out twice.
         if self.pending.remove(&removal) {

@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) const LONG_RUN_BLOCKS: u32 = (WRITE_BYTES_MAX / BLOCK_BYTES) as u32;
 /// Runs of fewer blocks have no space for a full fragment.
 pub(crate) const PIECE_BLOCKS: u32 = (PIECE_BYTES_MAX / BLOCK_BYTES) as u32;
-/// Number of blocks in a window.
 pub(crate) const WINDOW_BLOCKS: u32 = 4 * LONG_RUN_BLOCKS;
 
 /// Short writes first use up short runs if more than this part (one eighth) of all blocks is in such runs.
@@ -22,9 +21,7 @@ const SCANNED_RUNS_MAX: u32 = 64;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Blocks {
     pub segment: u32,
-    /// First block.
     pub block: u32,
-    /// Number of blocks.
     pub count: u32,
 }
 
@@ -80,7 +77,6 @@ pub struct Alloc {
 }
 
 impl Alloc {
-    /// An allocator without segments.
     pub fn new(segment_bytes: u64) -> Alloc {
         Alloc { segment_bytes, ..Alloc::default() }
     }
@@ -107,7 +103,6 @@ impl Alloc {
             && u64::from(run.block + run.count) < self.segment_bytes / BLOCK_BYTES as u64
     }
 
-    /// Free bytes in holes.
     pub(crate) fn hole_bytes(&self) -> u64 {
         self.hole_blocks * BLOCK_BYTES as u64
     }
@@ -129,7 +124,6 @@ impl Alloc {
         self.has_victims() && at.by_window().any(|part| self.is_victim(part.window()))
     }
 
-    /// Number of allocated segments without data.
     pub(crate) fn empty_segments(&self) -> u32 {
         self.empty.len() as u32
     }
@@ -153,7 +147,6 @@ impl Alloc {
         self.empty.contains(&segment)
     }
 
-    /// The last allocated segment without data.
     pub fn last_empty(&self) -> Option<u32> {
         self.empty.last().copied()
     }
@@ -228,7 +221,6 @@ impl Alloc {
         }
     }
 
-    /// Bytes used by data.
     pub fn used_bytes(&self) -> u64 {
         let head = self.head_blocks() as u64 * BLOCK_BYTES as u64;
         self.present() as u64 * (self.segment_bytes - head) - self.free_bytes()

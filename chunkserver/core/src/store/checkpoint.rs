@@ -65,7 +65,6 @@ pub fn checkpoint_block(sequence: u64, index: u32, last: bool, entries: &[Vec<u8
     out
 }
 
-/// The content of a checkpoint file.
 pub(super) struct LoadedCheckpoint {
     /// Sequence number of the last checkpoint in the file.
     pub sequence: u64,
@@ -129,7 +128,6 @@ struct Block {
     pages: PageVersions,
 }
 
-/// The head of a checkpoint.
 struct CheckpointStart {
     position: u64,
     segments: u32,

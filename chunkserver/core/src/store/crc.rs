@@ -103,7 +103,6 @@ impl CrcTable {
         self.frozen.keys().copied().collect()
     }
 
-    /// The page, if it is cached.
     pub fn cached(&self, key: PageKey) -> Option<&Page> {
         self.cache.get(&key).map(|(page, _)| page)
     }

@@ -9,7 +9,6 @@ use common::limits::BLOCK_BYTES;
 /// if the data really was all 0xff.
 const UNREADABLE: [u8; BLOCK_BYTES] = [0xff; BLOCK_BYTES];
 
-/// A read in progress.
 #[derive(Clone, Debug)]
 pub struct DiskRead {
     offset: u64,

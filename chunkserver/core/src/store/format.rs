@@ -24,7 +24,6 @@ pub enum FormatVersion {
 
 /// First bytes of a log batch: "CRNL".
 const BATCH_MAGIC: u32 = u32::from_le_bytes(*b"CRNL");
-/// Bytes of the header of a log batch.
 pub const BATCH_HEADER_BYTES: usize = 64;
 
 /// Header of a log batch, the records that become durable with one flush.
@@ -37,7 +36,6 @@ pub struct BatchHeader {
     pub position: u64,
     /// Low bits of the store's uuid, so that the log of another directory is recognised.
     pub store_tag: u64,
-    /// Bytes of the records.
     pub body_len: u32,
     /// CRC-32C of the records.
     pub body_crc: u32,
@@ -105,15 +103,10 @@ pub enum Record {
         handle: ChunkHandle,
         /// The write's sequence number, request and range.
         op: WriteOp,
-        /// Where the write's data is.
         place: RecordPlace,
     },
-    /// All writes up to this one are committed.
-    Committed {
-        handle: ChunkHandle,
-        /// Sequence number of the last committed write.
-        serial: Serial,
-    },
+    /// All writes up to `serial` are committed.
+    Committed { handle: ChunkHandle, serial: Serial },
     /// A takeover has removed the uncommitted writes after this one.
     TruncateTail {
         handle: ChunkHandle,
@@ -143,7 +136,6 @@ pub enum Record {
     /// A new chunk with the same data as this one, made for a snapshot or clone. All writes of the original
     /// are committed.
     Fork {
-        /// The chunk that is forked.
         handle: ChunkHandle,
         /// The last write of the forked chunk.
         point: LogPoint,
@@ -239,7 +231,6 @@ pub struct Run {
     pub segment: u32,
     /// First block of the run within the segment.
     pub block: u32,
-    /// Length in bytes.
     pub len: u32,
     /// One CRC-32C for each checksum block.
     pub crcs: Vec<u32>,
@@ -359,15 +350,11 @@ impl Page {
 
 /// First bytes of each block of a checkpoint: "CRNC".
 pub const CHECKPOINT_MAGIC: u32 = u32::from_le_bytes(*b"CRNC");
-/// Bytes of a block of a checkpoint.
 pub const CHECKPOINT_BLOCK_BYTES: usize = 1024 * 1024;
-/// Bytes of the head of a checkpoint block.
 pub const CHECKPOINT_HEAD_BYTES: usize = 32;
 
-/// Head of a checkpoint block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CheckpointHead {
-    /// Sequence number of the checkpoint.
     pub sequence: u64,
     /// Number of the block in its file.
     pub index: u32,
@@ -416,7 +403,6 @@ impl CheckpointHead {
 pub enum CheckpointEntry {
     /// The first entry: from where the log is replayed, and how many extent segments there are.
     Head {
-        /// Version of the checkpoint's format.
         version: FormatVersion,
         /// Replay starts at this position of the log.
         position: u64,
@@ -449,7 +435,6 @@ pub enum CheckpointEntry {
     Label(Label),
 }
 
-/// A chunk in a checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ChunkDump {
     pub config: ChunkConfig,
@@ -468,7 +453,6 @@ pub struct ChunkDump {
 pub struct ExtentDump {
     /// Offset of the first byte in the chunk.
     pub offset: u32,
-    /// Length in bytes.
     pub len: u32,
     /// Bytes of the run that precede the extent.
     pub skip: u32,

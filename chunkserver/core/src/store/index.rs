@@ -103,7 +103,6 @@ impl Extent {
             && block + self.run / BLOCK == *b
     }
 
-    /// Encodes the extent for a checkpoint.
     pub fn dump(&self) -> ExtentDump {
         let place = match &self.location {
             Location::Disk { segment, block } => Ok((*segment, *block)),
@@ -119,7 +118,6 @@ impl Extent {
         }
     }
 
-    /// Restores an extent from a checkpoint.
     pub fn restore(dump: ExtentDump) -> Extent {
         let location = match dump.place {
             Ok((segment, block)) => Location::Disk { segment, block },
@@ -197,7 +195,6 @@ impl Extents {
         self.inline > 0
     }
 
-    /// Number of extents.
     pub fn count(&self) -> usize {
         self.leaves.iter().map(Vec::len).sum()
     }
@@ -244,7 +241,6 @@ impl Extents {
         found.map(|(start, end)| (start, end.min(start + max)))
     }
 
-    /// The end of the last extent.
     pub fn end(&self) -> u32 {
         self.leaves.last().map_or(0, |leaf| end_of(leaf))
     }

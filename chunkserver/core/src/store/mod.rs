@@ -56,13 +56,10 @@ pub struct StoreConfig {
     pub accepts_loss: bool,
     /// Counts the starts of this store.
     pub incarnation: u64,
-    /// Bytes of a log segment.
     pub log_segment_bytes: u64,
     /// Number of segments in the log's ring.
     pub log_segments: u64,
-    /// Bytes of an extent segment.
     pub extent_segment_bytes: u64,
-    /// Maximum number of extent segments.
     pub segments_max: u32,
     /// The scrub reads and verifies all data once in this many seconds.
     pub scrub_period_s: u64,
@@ -110,11 +107,8 @@ pub enum OnDurable {
     Free(Vec<Blocks>),
     /// A chunk was copied for a snapshot or clone, under this epoch of the original.
     Forked {
-        /// The original chunk.
         of: ChunkHandle,
-        /// The epoch of the original chunk.
         epoch: Epoch,
-        /// Handle of the fork.
         to: ChunkHandle,
     },
     /// A copy from another replica is complete, and these blocks of the old copy can be freed.
@@ -128,11 +122,9 @@ pub enum OnDurable {
 pub enum StoreEvent {
     /// A batch with writes is durable: how long its flush took, and whether extents were flushed with it.
     Flushed(Span, bool),
-    /// A record is durable.
     Durable(OnDurable),
     /// A fragment of data is written. It becomes durable with the next flush.
     Written(OnWritten),
-    /// A read is complete.
     Read(u64, ReadResult),
     /// A step of the checkpoint is complete.
     Checkpoint(CheckpointDone),
@@ -174,9 +166,7 @@ pub enum OnWritten {
 pub enum CheckpointDone {
     /// A checksum page was read; `None` if it is damaged.
     PageRead(crc::PageKey, Option<Page>),
-    /// A checksum page or a block of the checkpoint was written.
     Wrote,
-    /// A flush is complete.
     Synced,
 }
 
@@ -220,7 +210,6 @@ type PageWaiters = BTreeMap<crc::PageKey, Vec<u64>>;
 pub struct Store {
     config: StoreConfig,
     pub log: Log<OnDurable>,
-    /// Free blocks.
     pub alloc: Alloc,
     pub crcs: CrcTable,
     next_token: Token,
@@ -251,7 +240,6 @@ pub struct Store {
 }
 
 impl Store {
-    /// Creates a store from what recovery has found.
     pub fn new(config: StoreConfig, log: Log<OnDurable>, alloc: Alloc, crcs: CrcTable) -> Store {
         let next_job = config.incarnation << JOB_BITS;
         Store {
@@ -799,9 +787,7 @@ fn page_read(key: crc::PageKey) -> DiskRead {
     DiskRead::new(key.1 as u64 * PAGE_PAIR_BYTES, PAGE_PAIR_BYTES as u32)
 }
 
-/// The result of recovery.
 pub struct Recovered {
-    /// The store, ready for use.
     pub store: Store,
     pub chunks: BTreeMap<ChunkHandle, Arc<ChunkState>>,
     /// Tombstones: the lowest epoch in which this store accepts a chunk again.

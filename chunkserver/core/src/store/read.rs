@@ -54,7 +54,6 @@ pub struct ReadJob {
     pub parts: Vec<Part>,
     /// Number of disk operations that are not complete.
     pub pending: usize,
-    /// The reason, if the read has failed.
     pub failed: Option<Code>,
 }
 

@@ -19,7 +19,6 @@ const DUMP_BYTES: usize = 256 * 1024;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TailRecord {
     pub op: WriteOp,
-    /// Where the write's data is.
     pub place: RecordPlace,
 }
 
@@ -45,7 +44,6 @@ pub struct ChunkState {
 }
 
 impl ChunkState {
-    /// An empty chunk.
     pub fn new(config: ChunkConfig) -> ChunkState {
         ChunkState {
             config,

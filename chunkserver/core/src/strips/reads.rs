@@ -37,7 +37,6 @@ struct Read {
     data: Vec<Bytes>,
 }
 
-/// A read that waits for this store's own strip.
 #[derive(Clone, Debug)]
 struct LocalStripRead {
     reply_to: ReplyTo,
@@ -85,7 +84,6 @@ impl ClientReads {
         self.advance(cx.store.next_nonce(), read, gathers, chunks, cx);
     }
 
-    /// Begins a read of this store's strip.
     pub fn begin_local_strip(
         &mut self,
         ReadRequest { reply_to, offset, len }: ReadRequest,

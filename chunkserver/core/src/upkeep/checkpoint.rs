@@ -42,7 +42,6 @@ const QUIET_BYTES: u64 = 1024 * 1024;
 /// A checkpoint that frees space writes back at full speed if less than this part of the ring is in use. Otherwise
 /// clients come first, which can take seconds.
 const UNPACED_LOG_DIVISOR: u64 = 32;
-/// Maximum number of tombstones in one entry.
 const TOMBSTONES_PER_ENTRY: usize = 4096;
 
 #[derive(Clone, Debug, Default)]
@@ -106,7 +105,6 @@ impl Checkpoint {
         ((self.sequence + 1) % 2) as usize
     }
 
-    /// The next entry, encoded.
     fn next_entry(&mut self, chunks: &mut Chunks) -> Option<Vec<u8>> {
         while self.entries.is_empty()
             && let Some((handle, state)) = chunks.next_frozen()

@@ -152,7 +152,6 @@ impl Compaction {
         }
     }
 
-    /// Whether a round is in progress.
     pub fn is_running(&self) -> bool {
         !matches!(self.phase, Phase::Idle)
     }

@@ -108,13 +108,11 @@ impl Defrag {
         self.last.is_some_and(|last| now.since(last) >= Span::from_ms(LIGHT_LOAD_MS))
     }
 
-    /// A checkpoint is durable.
     pub(super) fn on_checkpoint_durable(&mut self, now: Time) {
         self.last = Some(now);
     }
 }
 
-/// Average length of the extents in bytes.
 fn mean_extent_bytes(state: &ChunkState) -> u64 {
     state.length as u64 / state.extents.count().max(1) as u64
 }

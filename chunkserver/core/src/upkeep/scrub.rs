@@ -42,7 +42,6 @@ pub(crate) struct Scrub {
     /// The strip that is being read, and the checksum of its bytes so far.
     strip: Option<StripChecksum>,
     reading: bool,
-    /// Size of the read in progress.
     reading_bytes: u32,
     next: Time,
     /// How often all data has been read since the start.
@@ -74,7 +73,6 @@ impl Scrub {
         (self.steps * 1000 / steps.max(1)).min(999) as u16
     }
 
-    /// All chunks were read, and the next pass begins.
     fn end_pass(&mut self) {
         self.passes += 1;
         (self.at, self.steps) = Default::default();

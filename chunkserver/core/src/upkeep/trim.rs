@@ -26,7 +26,6 @@ const BATCH_DELAY: Span = Span::from_ms(5000);
 const ROUND_EVERY: Span = Span::from_ms(30_000);
 /// A chunk is not trimmed for fewer bytes than this.
 const BYTES_MIN: u32 = 64 << 10;
-/// Maximum number of chunks that one round trims.
 const ROUND_CHUNKS_MAX: usize = 16_384;
 /// The masters are asked for the lengths of at most this many chunks at a time, and this often.
 const QUERIES_MAX: usize = 64;

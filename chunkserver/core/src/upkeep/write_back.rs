@@ -88,7 +88,6 @@ impl WriteBack {
         (self.head, self.began, self.bytes) = (cx.store.log.head(), cx.now, 0);
     }
 
-    /// Sets the chunks to write back.
     pub fn set_chunks(&mut self, chunks: VecDeque<ChunkHandle>) {
         (self.chunks, self.from) = (chunks, 0);
     }

@@ -122,7 +122,6 @@ impl Primary {
         }
     }
 
-    /// A client requests a fork for a clone.
     pub fn fork_for_client(
         &mut self,
         chunk: &mut ChunkMut,

@@ -6,7 +6,6 @@ use crate::replica::{ChunkMut, Primary};
 use common::wire::client_chunk::ClientChunkReply;
 
 impl Primary {
-    /// Handles a client's request to seal the chunk.
     pub fn seal(&mut self, chunk: &mut ChunkMut, request: ClientRequest, cx: &mut Context) {
         if let Some(length) = chunk.config().sealed {
             return cx.reply(request.reply_to, ClientChunkReply::Sealed { length });

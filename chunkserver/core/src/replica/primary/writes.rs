@@ -106,7 +106,6 @@ impl Primary {
         }
     }
 
-    /// A write is durable on this store.
     pub fn on_write_durable(&mut self, chunk: &mut ChunkMut, cx: &mut Context) {
         self.followers.set_acked(cx.id, chunk.durable);
         self.report_if_slow(chunk, cx);

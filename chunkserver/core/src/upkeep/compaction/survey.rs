@@ -11,7 +11,6 @@ use common::limits::BLOCK_BYTES;
 use std::collections::{BTreeSet, VecDeque};
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
-/// Maximum number of blocks that a round moves.
 const MOVED_BLOCKS_MAX: u64 = BYTES_MAX / BLOCK;
 /// A window is no victim if it has more than this many blocks of data for each block in holes.
 const COST_MAX: u64 = 15;
@@ -26,7 +25,6 @@ const CANDIDATES_MAX: usize = 1024;
 /// Work limit of one survey step, in runs plus windows. A step always finishes its current segment.
 const STEP_ITEMS: usize = 4096;
 
-/// The aim of a round of compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Goal {
     /// Make this many of the stranded bytes usable.
@@ -72,7 +70,6 @@ impl Destinations {
     }
 }
 
-/// The result of a survey.
 pub(super) struct Plan {
     pub victims: BTreeSet<Window>,
     /// Free runs outside the victims, in the order in which they are to be filled.
