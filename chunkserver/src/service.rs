@@ -135,17 +135,12 @@ async fn identity(dirs: &[PathBuf], masters: &[String]) -> anyhow::Result<Identi
     let credential = first_usable(copies)?;
     let cluster = clusters.into_values().next().map(ClusterId);
     let cluster = cluster.or_else(|| credential.as_ref().map(|copy| copy.latest.credential.cluster()));
+    let cluster = cluster.unwrap_or(ClusterId(0));
     has_pending_key &= credential.is_none();
     discovered_masters.retain(|addr| !masters.contains(addr));
     discovered_masters.sort();
     discovered_masters.dedup();
-    Ok(Identity {
-        cluster: cluster.unwrap_or(ClusterId(0)),
-        uuid,
-        credential,
-        has_pending_key,
-        discovered_masters,
-    })
+    Ok(Identity { cluster, uuid, credential, has_pending_key, discovered_masters })
 }
 
 /// The server's credential: the first usable copy. A disk of another server, marked by `false`, brings that
@@ -222,14 +217,8 @@ async fn open(server: Arc<Server>, store: usize) -> anyhow::Result<ShardHandle> 
         let path = &config.data[store];
         let dir = directory::open(path, config, server.files, server.uuid, server.credential.copy().as_ref())
             .with_context(|| format!("open data directory {}", path.display()))?;
-        shard::start(
-            store,
-            dir,
-            config,
-            server.files,
-            server.credential.to_others.clone(),
-            server.devices.clone(),
-        )
+        let credentials = server.credential.to_others.clone();
+        shard::start(store, dir, config, server.files, credentials, server.devices.clone())
     };
     spawn_blocking(open).await.context("a thread that opens a store has ended")?
 }

@@ -90,13 +90,8 @@ impl Node {
         self.cx.out = std::mem::take(out);
         match input {
             Input::Client { conn, request, epoch, snapshot, msg, data } => {
-                self.on_client_request(ClientRequest {
-                    reply_to: ReplyTo(conn, request),
-                    epoch,
-                    snapshot,
-                    msg,
-                    data,
-                })
+                let reply_to = ReplyTo(conn, request);
+                self.on_client_request(ClientRequest { reply_to, epoch, snapshot, msg, data })
             }
             Input::Peer { from, snapshot, msg, data } => {
                 self.cx.peers.unreachable.remove(&from);

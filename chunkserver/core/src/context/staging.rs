@@ -103,16 +103,10 @@ impl StagedPieces {
         let PushedFragment { request, index, total, .. } = *fragment;
         let piece = fragment.piece.clone();
         let awaited_store = fragment.chain.first().copied();
-        let known = self.writes.contains_key(&request);
-        if !known {
+        let write = self.writes.entry(request).or_insert_with(|| {
             let contiguous_blocks = store.allocate_contiguous(total);
-            let pieces = BTreeMap::new();
-            self.writes.insert(
-                request,
-                StagedWrite { total, since: now, contiguous_blocks, waiting_chunk: None, pieces },
-            );
-        }
-        let write = self.writes.get_mut(&request).expect("just made");
+            StagedWrite { total, since: now, contiguous_blocks, waiting_chunk: None, pieces: BTreeMap::new() }
+        });
         let blocks = match write.contiguous_blocks {
             Some(all) => {
                 let first = index as u32 * (PIECE_BYTES_MAX / common::limits::BLOCK_BYTES) as u32;

@@ -84,7 +84,8 @@ impl Tombstones {
         if in_batches < self.since {
             return;
         }
-        let (next_horizon, recently_raised) = (self.next_horizon, std::mem::take(&mut self.recently_raised));
+        let next_horizon = self.next_horizon;
+        let recently_raised = std::mem::take(&mut self.recently_raised);
         self.min_epochs.retain(|handle, _| {
             handle.chunk() >= next_horizon
                 || recently_raised.contains(handle)

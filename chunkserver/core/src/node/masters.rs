@@ -69,7 +69,8 @@ impl Node {
             // The answer is late, and the chunk has replicas again.
             return replica.on_master_answer(Err(Refusal::new(Code::Reconfiguring, handle)), cx);
         }
-        let (waiting, is_member) = (replica.chunk.take_waiting(), self.strips.confirm(config, cx));
+        let waiting = replica.chunk.take_waiting();
+        let is_member = self.strips.confirm(config, cx);
         if replica.chunk.is_placeholder() {
             self.chunks.remove(handle, cx);
         } else if !replica.chunk.state.removed {

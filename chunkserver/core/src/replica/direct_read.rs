@@ -33,10 +33,8 @@ impl ReplicaMut<'_> {
     /// Continues a `Locate` after its checksum pages were loaded. The chunk may have changed in the meantime.
     pub fn on_pages_loaded(&mut self, request: ClientRequest, cx: &mut Context) {
         let Some(request) = self.may_serve(request, cx) else { return };
-        match self
-            .stable_extents(&request)
-            .filter(|all| all.iter().all(|e| cx.store.missing_pages(e).is_empty()))
-        {
+        let extents = self.stable_extents(&request);
+        match extents.filter(|all| all.iter().all(|e| cx.store.missing_pages(e).is_empty())) {
             Some(extents) => self.send_locations(&request, extents, cx),
             None => cx.refuse(&request, Code::Busy),
         }

@@ -4,7 +4,7 @@
 use super::StoreConfig;
 use super::format::{
     CHECKPOINT_BLOCK_BYTES, CHECKPOINT_HEAD_BYTES, CheckpointEntry, CheckpointHead, FormatVersion,
-    encode_records,
+    decode_records, encode_records,
 };
 use super::page_versions::PageVersions;
 use super::recover::{Reader, RecoverError};
@@ -87,7 +87,7 @@ pub(super) struct LoadedCheckpoint {
 impl LoadedCheckpoint {
     /// Applies an entry. Returns false if it is not allowed here.
     fn apply(&mut self, entry: CheckpointEntry) -> bool {
-        let current_chunk = self.current_chunk;
+        let handle = self.current_chunk;
         match entry {
             CheckpointEntry::Chunk(dump) => {
                 self.current_chunk = dump.config.handle;
@@ -95,14 +95,14 @@ impl LoadedCheckpoint {
                 true
             }
             CheckpointEntry::Extents(list) => {
-                self.chunks.get_mut(&current_chunk).is_some_and(|chunk| chunk.extents.restore(list))
+                self.chunks.get_mut(&handle).is_some_and(|chunk| chunk.extents.restore(list))
             }
             CheckpointEntry::Tail(op, place) => {
-                self.chunks.get_mut(&current_chunk).is_some_and(|chunk| chunk.restore_tail(op, place))
+                self.chunks.get_mut(&handle).is_some_and(|chunk| chunk.restore_tail(op, place))
             }
             CheckpointEntry::Label(label) => self
                 .chunks
-                .get_mut(&current_chunk)
+                .get_mut(&handle)
                 .is_some_and(|chunk| chunk.label.replace(Box::new(label)).is_none()),
             CheckpointEntry::Gone(handle) => {
                 self.chunks.remove(&handle);
@@ -241,19 +241,8 @@ impl Reader<'_, '_> {
             return Ok(None);
         };
         let body = &block[CHECKPOINT_HEAD_BYTES..CHECKPOINT_HEAD_BYTES + head.len as usize];
-        let entries = (crc32c(body) == head.crc).then(|| split_entries(body)).flatten();
+        let entries = (crc32c(body) == head.crc).then(|| decode_records(body)).flatten();
         let pages = PageVersions::of_block(&block, body.len()).unwrap_or_default();
         Ok(entries.map(|entries| Block { head, entries, pages }))
     }
-}
-
-fn split_entries(mut body: &[u8]) -> Option<Vec<CheckpointEntry>> {
-    let mut entries = vec![];
-    while !body.is_empty() {
-        let (len, rest) = body.split_first_chunk::<4>()?;
-        let len = u32::from_le_bytes(*len) as usize;
-        entries.push(common::wire::from_slice(rest.get(..len)?).ok()?);
-        body = &rest[len..];
-    }
-    Some(entries)
 }

@@ -255,8 +255,8 @@ pub fn encode_records(records: &[Vec<u8>], out: &mut Vec<u8>) {
     }
 }
 
-/// Decodes the body of a log batch; `None` if it is malformed.
-pub fn decode_records(mut body: &[u8]) -> Option<Vec<Record>> {
+/// Decodes the body of a log batch or checkpoint block; `None` if it is malformed.
+pub fn decode_records<T: Decode<()>>(mut body: &[u8]) -> Option<Vec<T>> {
     let mut records = vec![];
     while !body.is_empty() {
         let (len, rest) = body.split_first_chunk::<4>()?;

@@ -190,11 +190,8 @@ impl Build {
         self.fetch(0, env);
     }
 
-    pub fn on_gathered(
-        &mut self,
-        Gathered { number, range, result, is_lost, .. }: Gathered,
-        env: &mut JobContext,
-    ) {
+    pub fn on_gathered(&mut self, gathered: Gathered, env: &mut JobContext) {
+        let Gathered { number, range, result, is_lost, .. } = gathered;
         let (Step::Fetching(awaited), Some(label)) = (&self.step, &self.label) else { return };
         if *awaited != number {
             return;

@@ -210,12 +210,8 @@ impl Gathers {
                     (0..code.strips()).filter(|at| !cx.peers.lost.contains(&stores[*at])).collect();
                 // Data strips need less arithmetic than parity, and come first among equals.
                 all.sort_by_key(|&at| {
-                    (
-                        suspected.contains(&at),
-                        at != wanted,
-                        self.is_silent(stores[at], cx),
-                        stores[at] != cx.id,
-                    )
+                    let store = stores[at];
+                    (suspected.contains(&at), at != wanted, self.is_silent(store, cx), store != cx.id)
                 });
                 all.into()
             }

@@ -37,30 +37,23 @@ struct Read {
     data: Vec<Bytes>,
 }
 
-#[derive(Clone, Debug)]
-struct LocalStripRead {
-    reply_to: ReplyTo,
-}
-
-impl LocalStripRead {
-    fn answer(self, Gathered { range, result, .. }: Gathered, cx: &mut Context) {
-        let (piece, data) = match result {
-            Ok(parts) => parts.into_range(range),
-            Err(code) => {
-                // Report a timeout as `Busy`, so that a slow disk is not mistaken for a damaged strip.
-                let code = if code == Code::Corrupt { code } else { Code::Busy };
-                return cx.reply(self.reply_to, refused(code, range.strip.chunk()));
-            }
-        };
-        let (ReplyTo(conn, request), msg) = (self.reply_to, ClientChunkReply::Data { pieces: vec![piece] });
-        cx.out.push(Output::Reply { conn, request, msg, data: vec![data] });
-    }
+fn answer_strip_read(reply_to: ReplyTo, Gathered { range, result, .. }: Gathered, cx: &mut Context) {
+    let (piece, data) = match result {
+        Ok(parts) => parts.into_range(range),
+        Err(code) => {
+            // Report a timeout as `Busy`, so that a slow disk is not mistaken for a damaged strip.
+            let code = if code == Code::Corrupt { code } else { Code::Busy };
+            return cx.reply(reply_to, refused(code, range.strip.chunk()));
+        }
+    };
+    let (ReplyTo(conn, request), msg) = (reply_to, ClientChunkReply::Data { pieces: vec![piece] });
+    cx.out.push(Output::Reply { conn, request, msg, data: vec![data] });
 }
 
 #[derive(Clone, Debug)]
 enum Waiting {
     Chunk(Read),
-    OwnStrip(LocalStripRead),
+    OwnStrip(ReplyTo),
 }
 
 #[derive(Clone, Debug, Default)]
@@ -107,7 +100,7 @@ impl ClientReads {
         }
         let number = cx.store.next_nonce();
         gathers.begin(range, Sources::Only(cx.id), GatherFor::Client(number), chunks, cx);
-        self.0.insert(number, Waiting::OwnStrip(LocalStripRead { reply_to }));
+        self.0.insert(number, Waiting::OwnStrip(reply_to));
     }
 
     /// Requests the next range, or answers the client.
@@ -143,7 +136,7 @@ impl ClientReads {
     ) {
         let mut read = match self.0.remove(&number).expect("a read waits for one range") {
             Waiting::Chunk(read) => read,
-            Waiting::OwnStrip(read) => return read.answer(gathered, cx),
+            Waiting::OwnStrip(reply_to) => return answer_strip_read(reply_to, gathered, cx),
         };
         let Gathered { range, result, .. } = gathered;
         let (piece, data) = match result {

@@ -164,11 +164,8 @@ impl Checkpoint {
             if self.requested == Some(false) {
                 mover.stop();
             }
-            match self
-                .requested
-                .take()
-                .unwrap_or(!compacts && (is_quiet || mover.defrag.is_load_light(cx.now)))
-            {
+            let may_defragment = !compacts && (is_quiet || mover.defrag.is_load_light(cx.now));
+            match self.requested.take().unwrap_or(may_defragment) {
                 true => mover.begin_defragmentation(chunks, cx),
                 false => mover.defrag.skip(cx.now),
             }
