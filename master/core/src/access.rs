@@ -1,7 +1,7 @@
 //! Certificates: the authority that signs them, the members that have one, and join tokens. A cluster without
 //! an authority is open to every caller.
 //!
-//! This folder owns `Access`, and judges requests by the tree, which it does not change. It knows keys only
+//! This folder owns `Access`, and authorizes requests against the tree, which it does not change. It knows keys only
 //! as bytes: the leading master signs.
 
 mod chunkservers;
@@ -38,40 +38,36 @@ const SECRET_NUMBERS: u8 = 128;
 /// A master or chunkserver with a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct MemberRecord {
-    /// Its public key.
     pub key: PublicKey,
-    /// Its host when it joined.
+    /// The host name with which the member joined.
     pub name: String,
 }
 
 /// A client with a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ClientRecord {
-    /// Its public key.
     pub key: PublicKey,
-    /// Its name, which is unique.
+    /// Unique among clients and S3 keys.
     pub name: String,
-    /// What it may do.
     pub rights: Rights,
-    /// Log time from which it may do nothing any more.
+    /// Log time at which the client's access expires.
     pub until_ns: Option<u64>,
 }
 
-/// A join token.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Token {
-    /// It admits masters while the cluster has fewer than this.
+    /// The token admits masters while the cluster has fewer than this many.
     masters_below: u64,
-    /// Log time from which it is invalid.
+    /// Log time at which the token expires.
     until_ns: u64,
 }
 
-/// The members of a cluster, and who can make more of them.
+/// The members of a cluster, and the authorities and join tokens that admit new members.
 #[derive(Clone, Debug, Default)]
 pub struct Access {
-    /// Increases with each change that members must hear of.
+    /// Increases with each change that must be distributed to the members.
     pub(crate) version: u64,
-    /// All are trusted. The first one signs.
+    /// The trusted certificate authorities. The first one signs.
     pub(crate) authorities: Vec<AuthorityKey>,
     pub(crate) masters: OrdMap<u64, MemberRecord>,
     /// The numbers of all masters that ever had a certificate.
@@ -89,20 +85,20 @@ pub struct Access {
     /// During a rotation and after it: the chunkservers and clients that have a certificate of the latest authority, and
     /// the masters that have a new key.
     pub(crate) renewed: OrdMap<Principal, ()>,
-    /// During a rotation: the keys that masters had before. They are valid until it ends.
+    /// During a rotation: the masters' previous keys, which stay valid until the rotation ends.
     pub(crate) earlier_keys: OrdMap<u64, PublicKey>,
-    /// Their numbers and names are not among those of `clients`.
+    /// S3 keys draw from the same numbers and names as `clients`, but are not listed there.
     pub(crate) s3_keys: OrdMap<ClientNumber, S3KeyRecord>,
-    /// Those of `clients` that get the secrets of S3 keys.
+    /// The clients that receive the secrets of S3 keys.
     pub(crate) gateways: OrdMap<ClientNumber, ()>,
-    /// Those of `clients` that cannot destroy history.
+    /// The clients that cannot destroy snapshots or the trash.
     pub(crate) history_keepers: HistoryKeepers,
     /// The directories to which clients and S3 keys are limited, and how many each. Derived from `clients`
     /// and `s3_keys`.
     pub(crate) roots: OrdMap<FileId, u32>,
 }
 
-/// For callers without a certificate.
+/// The text of the refusal for callers without a certificate.
 const NEEDS_FILE: &str = "this cluster needs a credential file";
 
 fn refuse<T>(code: Code, about: impl std::fmt::Display) -> Answer<T> {
@@ -115,7 +111,7 @@ fn check_name(name: &str) -> Answer<()> {
 }
 
 impl Access {
-    /// Increases with each change that members must hear of.
+    /// Increases with each change that must be distributed to the members.
     pub fn version(&self) -> u64 {
         self.version
     }
@@ -151,12 +147,12 @@ impl Access {
         is_due && (!self.history_keepers.all().is_empty() || has_limited())
     }
 
-    /// Whether each request of a client with these rights is judged, and stores demand capabilities from it.
+    /// Whether the masters check the paths of each request of this client, and stores demand capabilities
+    /// from it.
     fn is_limited(&self, client: ClientNumber, rights: &Rights) -> bool {
         rights.root != FileId::ROOT || self.history_keepers.contains(client)
     }
 
-    /// Chunkservers whose certificate was removed.
     pub fn removed_servers(&self) -> impl Iterator<Item = ServerId> {
         self.removed_servers.keys().copied()
     }
@@ -187,22 +183,18 @@ impl Access {
         self.authorities.iter().map(|authority| authority.public).collect()
     }
 
-    /// The masters with a certificate.
     pub fn masters(&self) -> impl Iterator<Item = (u64, &MemberRecord)> {
         self.masters.iter().map(|(id, record)| (*id, record))
     }
 
-    /// The chunkservers with a certificate.
     pub fn servers(&self) -> impl Iterator<Item = (ServerId, &MemberRecord)> {
         self.servers.iter().map(|(id, record)| (*id, record))
     }
 
-    /// The clients with a certificate.
     pub fn clients(&self) -> impl Iterator<Item = (ClientNumber, &ClientRecord)> {
         self.clients.iter().map(|(id, record)| (*id, record))
     }
 
-    /// The public key of a member.
     pub fn key_of(&self, who: Principal) -> Option<PublicKey> {
         match who {
             Principal::Master(id) => self.masters.get(&id).map(|record| record.key),
@@ -265,7 +257,7 @@ impl Access {
         }
     }
 
-    /// Clients and S3 keys whose time is over at this log time, at most `limit`.
+    /// Up to `limit` clients and S3 keys that have expired at this log time.
     pub fn expired(&self, now_ns: u64, limit: usize) -> Vec<ClientNumber> {
         let is_over = |client: &ClientRecord| client.until_ns.is_some_and(|until| until <= now_ns);
         let clients = self.clients().filter(|(_, client)| is_over(client)).map(|(id, _)| id);
@@ -303,7 +295,7 @@ impl Access {
         }
     }
 
-    /// Counts the clients and S3 keys of each root again.
+    /// Rebuilds `roots` from the clients and S3 keys.
     pub(crate) fn count_roots(&mut self) {
         self.roots = OrdMap::new();
         let of_clients = self.clients.values().map(|client| client.rights.root);
@@ -320,11 +312,11 @@ impl Access {
         self.clients.get(&id).map(|client| client.rights.root).or(of_key).filter(|root| *root != FileId::ROOT)
     }
 
-    /// Checks that a caller is a member now. Only the leading master can judge that, by the present state.
-    /// `now_ns` is the log's time.
+    /// Checks that a caller is a current member. Only the leader's state is recent enough for that. `now_ns`
+    /// is the log's time.
     ///
     /// # Errors
-    /// It is not, or the cluster has no certificates yet although this master has one.
+    /// The caller is not a member, or the cluster has no certificates yet although this master has one.
     pub fn recognizes(&self, caller: &PeerIdentity, now_ns: u64) -> Answer<()> {
         let (who, key) = match caller {
             PeerIdentity::Open if !self.is_closed() => return Ok(()),
@@ -346,14 +338,16 @@ impl Access {
         Ok(())
     }
 
-    /// Whether a caller may do what it asks for. Only the leading master can judge that, by the present state.
+    /// Checks that a caller has the right that its request needs. Only the leader's state is recent enough
+    /// for that.
     pub fn permits(&self, caller: &PeerIdentity, need: Need, now_ns: u64) -> Answer<()> {
         if (need, caller) == (Need::Join, &PeerIdentity::Stranger) {
             return require(self.is_founded(), Code::Unavailable, "the cluster is being founded");
         }
         self.recognizes(caller, now_ns)?;
         let PeerIdentity::Member { who, .. } = caller else {
-            // Otherwise, a stranger could let itself in for good while the cluster is permissive.
+            // Otherwise a caller without a certificate could grant itself permanent access while the cluster
+            // is permissive.
             return require(need != Need::Control || !self.is_founded(), Code::UnknownVersion, NEEDS_FILE);
         };
         let may = match (need, who) {
@@ -381,7 +375,6 @@ impl Access {
 }
 
 impl Metadata {
-    /// Certificates, members and authorities.
     pub fn access(&self) -> &Access {
         &self.access
     }
@@ -396,7 +389,7 @@ impl Metadata {
     }
 
     /// Whether a caller was removed, or is not the member that it names. This is certain even if the state is
-    /// old. A member that the state has not heard of yet is not refused, and neither is a master with an unknown key:
+    /// old. A member that is newer than the state is not refused, and neither is a master with an unknown key:
     /// masters replace their keys.
     pub fn is_removed(&self, caller: &PeerIdentity) -> bool {
         let PeerIdentity::Member { who, key } = caller else { return false };
@@ -459,11 +452,11 @@ impl Metadata {
                 }
                 MasterReply::Done
             }
-            // A repeated request finds the rotation that it has begun.
+            // A retry must not start a second rotation.
             AccessCommand::Rotate { .. } if self.access.is_rotating() => return Ok(MasterReply::Done),
             AccessCommand::Rotate { authority } => {
                 self.access.authorities.insert(0, authority.clone());
-                // Whoever has read the authority's key has read these, too.
+                // An attacker who has read the old authority's key has read the capability secrets, too.
                 self.access.secrets.clear();
                 (self.access.renewed, self.access.earlier_keys) = Default::default();
                 MasterReply::Done
@@ -485,8 +478,8 @@ impl Metadata {
         }
     }
 
-    /// The answer to a member that has its number now. There were `before` members: a repeated request changes
-    /// nothing.
+    /// Builds the reply to an admitted member. `before` is the earlier number of members; if it is unchanged,
+    /// the request was a retry and changes nothing.
     fn certificate(&mut self, who: Principal, before: usize) -> MasterReply {
         if self.access.member_count() != before {
             self.access.version += 1;

@@ -22,7 +22,6 @@ use placement::{PlacementRequest, Room, place_within};
 use table::Coding;
 
 impl Metadata {
-    /// A chunk by its handle.
     pub fn chunk(&self, handle: ChunkHandle) -> Option<&Chunk> {
         self.chunks.get(&handle)
     }
@@ -68,7 +67,7 @@ impl Metadata {
         })
     }
 
-    /// All that the masters know about a chunk, except for what only the leader knows.
+    /// A report on a chunk from the replicated state. The leader adds `lacking`.
     pub fn explain(&self, handle: ChunkHandle) -> Answer<ChunkReport> {
         let config = self.config(handle)?;
         let chunk = &self.chunks[&handle];
@@ -124,7 +123,7 @@ impl Metadata {
         ChunkHandle::new(0, self.chunks.tables().next_chunk)
     }
 
-    /// Refuses with `Frozen` if too few live replicas would remain without these.
+    /// Refuses with `Frozen` if removing these stores would leave the chunk too few live replicas.
     pub fn may_remove(&self, handle: ChunkHandle, remove: &[StoreId]) -> Result<(), Refusal> {
         let chunk = self.chunks.find(handle)?;
         let members = self.chunks.holders(chunk).replicas();

@@ -1,7 +1,7 @@
 //! What the masters remember for administrators: the last events, the problems that have begun and not ended, and the load of
 //! the last day. Nothing else depends on any of it.
 //!
-//! The leader words each event, so a better wording needs no new state machine version.
+//! The leader composes the text of each event, so a better wording needs no new state machine version.
 
 mod deeds;
 mod load;
@@ -17,20 +17,22 @@ use common::{Feature, FileId};
 use imbl::{OrdMap, OrdSet};
 use std::ops::Bound;
 
-/// When there is no room for another event, a source with more than this many gives up its oldest one. Only if there is no
-/// such source does the oldest of all go. So a source displaces at most this many events of others.
+/// When the event log is full, a source with more than this many events loses its oldest one. Without such a
+/// source, the oldest event of all is evicted. So a noisy source displaces at most this many events of other
+/// sources.
 const SOURCE_SHARE: usize = 500;
-/// Most events in an answer.
+/// Maximum number of events in a reply.
 const PAGE_MAX: usize = 1000;
 
 /// The code of a problem, and its object.
 pub type ProblemKey = (String, String);
 
-/// The code of some events, and their actor, or else their object.
+/// Groups events for eviction: their code, and their actor or else their object.
 type Source = (String, String);
 
 fn source(note: &Note) -> Source {
-    // One client can fill and empty many quotas, and is not known as the actor of that.
+    // `QUOTA_LOW` events count as one source: they have no actor, and one client could cause them for many
+    // quotas.
     let has_object = note.actor.is_empty() && note.code != "QUOTA_LOW";
     (note.code.clone(), if has_object { note.object.clone() } else { note.actor.clone() })
 }
@@ -39,7 +41,7 @@ fn source(note: &Note) -> Source {
 #[derive(Clone, Debug, Encode, Decode)]
 pub(crate) struct Recorded {
     event: Event,
-    /// The directories of limited clients that contained its object at that time.
+    /// The roots of limited clients that contained the event's object when it was recorded.
     roots: Vec<FileId>,
 }
 
@@ -47,7 +49,7 @@ pub(crate) struct Recorded {
 #[derive(Clone, Copy, Debug, Encode, Decode)]
 pub(crate) struct Open {
     severity: Severity,
-    /// The log's time when it began.
+    /// Log time at which the problem began.
     since_ns: u64,
 }
 
@@ -82,7 +84,7 @@ impl Viewer {
 /// The last events.
 #[derive(Clone, Debug, Default)]
 pub struct Events {
-    /// By their numbers. The latest one is never removed, so no number is used twice.
+    /// Events by number. The latest one is never removed, so no number is used twice.
     all: OrdMap<u64, Recorded>,
     /// Derived from `all`.
     by_source: OrdMap<Source, OrdSet<u64>>,
@@ -186,7 +188,6 @@ pub(crate) fn roots_above(state: &Metadata, path: Option<&[u8]>) -> Vec<FileId> 
 }
 
 impl Metadata {
-    /// The last events.
     pub fn events(&self) -> &Events {
         &self.events
     }
@@ -206,7 +207,6 @@ impl Metadata {
         }
     }
 
-    /// The load of the last day.
     pub fn load_history(&self) -> &LoadHistory {
         &self.load_history
     }

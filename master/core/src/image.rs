@@ -120,7 +120,6 @@ enum Part {
     Totals(Vec<(FileId, Totals)>),
     OtherTotals(Vec<(FileId, Option<Totals>)>),
     Quotas(Vec<(FileId, Quota)>),
-    /// Of one inode.
     Extra(FileId, Arc<Extra>),
     OtherExtra(FileId, Option<Arc<Extra>>),
     Holders(Vec<(ClientId, Holder)>),
@@ -141,12 +140,12 @@ enum Part {
     /// Whether the cluster is permissive, and the secrets for capabilities.
     Security(bool, Vec<(u8, u64, Secret)>),
     RemovedServers(Vec<(ServerId, ())>),
-    /// `Metadata::homes`.
+    /// The client roots of deleted inodes (`Metadata::homes`).
     Homes(Vec<(FileId, FileId)>),
     /// Members with a certificate of the latest authority. Missing before `Feature::LimitedClients`, because earlier builds
     /// cannot decode it.
     Renewed(Vec<(Principal, ())>),
-    /// The keys that masters had before a rotation. The same holds for it.
+    /// The keys that masters had before a rotation. Missing before `Feature::LimitedClients`.
     EarlierKeys(Vec<(u64, PublicKey)>),
     /// Delegations of directories. Empty before `Feature::Delegations`, because earlier builds cannot decode these parts.
     DelegationHolders(Vec<(ClientId, DelegationHolder)>),
@@ -180,7 +179,7 @@ enum Part {
     Fences(Vec<(u64, ClientId)>),
     /// Empty before `Feature::Ledger`, like the next two, because earlier builds cannot decode them.
     Charges(Vec<(FileId, Charge)>),
-    /// They follow the charges.
+    /// Must be encoded after `Charges`.
     OpenReports(Vec<((FileId, FileId), u64)>),
     TrashQuotas(Vec<(TrashKey, FileId)>),
     /// Empty before `Feature::Tiers`, like the next two, because earlier builds cannot decode them.

@@ -3,7 +3,7 @@
 //!
 //! Nothing here reads a clock or sends a message. The caller passes the time and the masters' state, and carries out
 //! the answer, so the simulator runs the same decisions as the masters. All of it is lost with the leader: the next
-//! one begins anew. Nothing here changes `Metadata`.
+//! one starts from scratch. Nothing here changes `Metadata`.
 
 mod cache_leases;
 mod conversions;
@@ -51,19 +51,17 @@ const FIRST_STAMP_NS: u64 = ORPHAN_MS * 1_000_000;
 /// The state of a leader that is not in the log. It ends with the leader's term.
 #[derive(Clone, Debug)]
 pub struct Leadership {
-    /// No leader has term 0.
+    /// 0 until this master has led.
     term: u64,
     /// The log's time when the term began.
     clock_ns: u64,
-    /// The leases of stores.
     pub leases: Leases,
-    /// The stores that are suspected.
     pub suspicions: Suspicions,
-    /// The caches of mounts.
+    /// Which mounts cache which directories.
     pub caches: CacheLeases,
-    /// The time by which puts and open deleted files expire.
+    /// The clock by which unfinished puts and open deleted files expire.
     pub expiry: ExpiryClock,
-    /// When each client with lock delegations was last heard of.
+    /// When each client with lock delegations last contacted this leader.
     holders: BTreeMap<ClientId, Time>,
     failed_jobs: strip_requests::FailedJobs,
     awaited: reports::AwaitedChunks,
@@ -93,21 +91,20 @@ impl Leadership {
         }
     }
 
-    /// The term to which all this belongs.
     pub fn term(&self) -> u64 {
         self.term
     }
 
-    /// Starts anew if this master leads in a later term now: an earlier leader may have heard from stores and clients
-    /// just before, so all of them count as heard of now. `clock_ns` is the log's time.
+    /// Resets the leader's state if `term` is new. The previous leader may just have renewed the leases of
+    /// stores and clients, so all count as renewed now. `clock_ns` is the log's time.
     pub fn begin_if_new(&mut self, term: u64, now: Time, clock_ns: u64) {
         if term > self.term {
             *self = Leadership::new(term, now, clock_ns.max(FIRST_STAMP_NS));
         }
     }
 
-    /// The time for the next entry of the log, whose last entry has the time `last_ns`. It continues by the clock of
-    /// this machine.
+    /// The timestamp of the next log entry: the log's time at the start of the term plus the local time
+    /// elapsed since, and at least `last_ns`.
     pub fn log_time_ns(&self, now: Time, last_ns: u64) -> u64 {
         last_ns.max(self.clock_ns.saturating_add(self.leases.led_for(now).0))
     }

@@ -1,5 +1,5 @@
-//! What entries did in earlier state machine versions, where that is more than a condition. Each name ends with the
-//! last version that used it. This code never changes, because masters apply old entries again.
+//! The behaviour of earlier state machine versions, where it differs by more than a simple condition. Each
+//! name ends with the last version that used it. This code never changes, because masters replay old entries.
 
 use crate::Metadata;
 use common::wire::client_master::WriteReport;

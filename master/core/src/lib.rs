@@ -82,10 +82,9 @@ pub const RULES: u16 = Rules::LATEST.0;
 /// The requested value, or a refusal.
 pub type Answer<T> = Result<T, Refusal>;
 
-/// The root directory.
 pub const ROOT: FileId = FileId::ROOT;
 
-/// The whole state of the masters. Its methods are the requests that concern several parts. Each part with
+/// The whole state of the masters. Its methods are the operations that span several parts. Each part with
 /// more than one table keeps these private, and its methods get only the other parts that they need.
 #[derive(Clone, Debug)]
 pub struct Metadata {
@@ -104,7 +103,6 @@ pub struct Metadata {
     next_file: u64,
     tree: Tree,
     file_policies: FilePolicies,
-    /// Quotas of directories.
     quotas: OrdMap<FileId, Quota>,
     trash: Trash,
     unnamed: Unnamed,
@@ -117,7 +115,7 @@ pub struct Metadata {
     removals: Removals,
     repairs: RepairAttempts,
     jobs: OrdMap<ChunkHandle, Job>,
-    /// The directories that say whether the files below them are coded.
+    /// The erasure policies of directories, which the files below them inherit.
     erasure_policies: OrdMap<FileId, ErasurePolicy>,
     cold_policies: OrdMap<FileId, ColdPolicy>,
     snapshots: Snapshots,
@@ -357,7 +355,6 @@ impl Metadata {
         self.fixed_digest
     }
 
-    /// The lock delegations.
     pub fn locks(&self) -> &Locks {
         &self.locks
     }
@@ -456,7 +453,7 @@ impl Metadata {
     }
 }
 
-/// Refuses unless `holds`.
+/// Returns a refusal with this code unless the condition holds.
 pub fn require(holds: bool, code: Code, about: impl std::fmt::Display) -> Answer<()> {
     if holds { Ok(()) } else { Err(Refusal::new(code, about)) }
 }

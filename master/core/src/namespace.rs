@@ -29,20 +29,20 @@ use unnamed::UnnamedReason;
 /// What happens to a file when another one takes its name.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ReplacedFile {
-    /// It is deleted when nobody has it open. Programs save files by renaming, again and again.
+    /// The file is deleted once no client has it open. Programs save files by renaming, which would flood the
+    /// trash.
     Goes,
-    /// It goes into the trash, because a user has given the command.
+    /// The file goes into the trash, because a user's command replaced it.
     ToTrash,
 }
 
-/// The permission bits of a mode.
 fn permissions(mode: u32) -> u16 {
     (mode & 0o7777) as u16
 }
 
 impl Metadata {
-    /// Carries out a change. `by` is the client if it is limited to a directory; then the change was judged
-    /// (`mutate_within`).
+    /// Applies a mutation. `by` is set for a client that is limited to a directory; `mutate_within` has
+    /// checked its paths.
     pub(crate) fn mutate(
         &mut self,
         entry: &LogCommand,
@@ -401,7 +401,7 @@ impl Metadata {
         }
         let (old, named) = self.remove_entry(parent, name, now);
         match self.tree.file(old) {
-            // Its other names are in deleted trees, which may be about to expire.
+            // The file's other names are in deleted trees, which may be about to expire.
             _ if named && !self.orphans_among(&[old]).is_empty() => {
                 self.unnamed.put_orphan(old, self.clock_ns, UnnamedReason::Trashed)
             }

@@ -6,7 +6,7 @@
 //! |---|---|
 //! | A file | `a` |
 //! | A directory with `Origin::Key` | `a/` |
-//! | A directory with `Origin::Put` | None. It goes with its last entry |
+//! | A directory with `Origin::Put` | None. It is removed with its last entry |
 //! | Another directory | `a/` while it is empty |
 //! | A symlink or special file | None |
 
@@ -84,7 +84,7 @@ impl Metadata {
         }
     }
 
-    /// The object that has a key now.
+    /// The object that currently exists at a resolved key.
     fn object_at(&self, place: &Place) -> Option<FileId> {
         let is_object = |id: &FileId| match place.is_of_directory {
             true => self.is_directory_key(*id),
@@ -120,7 +120,8 @@ impl Metadata {
         }
     }
 
-    /// Changes names in a directory. Unlike after changes by others, it can still go with its last entry.
+    /// Changes the entries of a directory but preserves `Origin::Put`, so that an implicit directory is still
+    /// removed with its last entry.
     fn change_keys(&mut self, directory: FileId, change: impl FnOnce(&mut Metadata)) {
         let origin = self.tree.inodes[&directory].origin();
         change(self);

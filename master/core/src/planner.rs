@@ -3,7 +3,7 @@
 //! balance are all such steps. It changes nothing, and runs only in the leader, outside `Metadata::apply`. So a better plan
 //! needs no new state machine version.
 //!
-//! No sequence of steps returns to its beginning. Once a chunk has all its replicas on stores that stay, each step leaves
+//! The steps never form a cycle. Once a chunk has all its replicas on stores that stay, each step leaves
 //! fewer of them outside their label; or as many, and fewer that share a server or rack; or as many, and brings the shares in
 //! use of two stores closer together.
 
@@ -25,11 +25,12 @@ use crate::{Chunk, Holders, Metadata};
 use common::{ChunkHandle, Code, Mutant, StoreId};
 use spread::Spread;
 
-/// Why the repair of a chunk waits, if it will continue by itself: other copies have to end first.
+/// The reason shown while a repair waits for other copies to finish.
 pub const COPIES_FIRST: &str = "the stores it could go to have enough to do";
-/// The same: one of its replicas is down, but does not count as dead. After `DEAD_MS` its server is in maintenance.
+/// The reason shown while a repair waits for a replica that is down but not considered dead. After `DEAD_MS`,
+/// that means maintenance.
 pub const REPLICA_DOWN: &str = "a member is down, and may be back soon";
-/// The same for a store with an old copy.
+/// The reason shown while a repair waits for a store with an old copy to return.
 pub const OLD_COPY_DOWN: &str = "a store that holds an old copy is down, and may be back soon";
 
 /// How a chunk differs from what it should be, most urgent first.
@@ -40,22 +41,23 @@ pub enum Flaw {
         /// How many losses would make the chunk unreadable (`Holders::live`).
         live: u8,
     },
-    /// It has more replicas than it wants.
+    /// The chunk has more replicas than its policy wants.
     Surplus,
-    /// One of its stores is being drained.
+    /// One of the chunk's stores is being drained.
     Draining,
-    /// Too many of its stores share a server or a rack.
+    /// Too many of the chunk's stores share a server or a rack.
     Crowded,
-    /// One of its stores is outside its label.
+    /// One of the chunk's stores does not match its placement label.
     WrongLabel,
-    /// One of its stores is much fuller than some other.
+    /// One of the chunk's stores is much fuller than another store in the cluster.
     Unbalanced,
-    /// Too few of its stores are left to read it. This comes last, since nothing can be done until one returns.
+    /// Too few stores are left to read the chunk. This comes last, since nothing can be done until a store
+    /// returns.
     Unreadable,
 }
 
 impl Flaw {
-    /// Whether the chunk is as safe as it should be, and nobody waits for its step.
+    /// Whether the flaw neither endangers the chunk nor blocks anybody.
     pub fn can_wait(self) -> bool {
         matches!(self, Flaw::WrongLabel | Flaw::Unbalanced)
     }
@@ -70,53 +72,50 @@ pub enum Step {
     Lead(StoreId),
     /// A store copies the chunk.
     Copy {
-        /// The store.
         target: StoreId,
         /// The replica that leaves when the new one joins.
         replaces: Option<StoreId>,
     },
     /// A store builds a strip, which replaces the present one.
     Rebuild {
-        /// The position of the strip.
         position: u8,
-        /// The store.
         target: StoreId,
     },
     /// Replicas on these stores replace the strips.
     Decode(Vec<StoreId>),
 }
 
-/// Why no step mends a flaw now.
+/// Why a flaw cannot be repaired now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
     /// A copy or a job of this chunk is in progress.
     Begun,
     /// Other copies have to end first.
     Busy,
-    /// One of its stores is down, but does not count as dead.
+    /// One of the chunk's stores is down, but not yet considered dead.
     ReplicaDown,
-    /// The same for a store with an old copy.
+    /// A store with an old copy is down, but not yet considered dead.
     OldCopyDown,
-    /// All its replicas are down.
+    /// All replicas are down.
     NoReplica,
-    /// Too many of its strips are down.
+    /// Too many strips are down.
     FewStrips,
-    /// Stores have recently given up a rebuild.
+    /// A rebuild of this chunk has failed recently.
     RebuildFailed,
     /// No store can take a missing strip.
     NoServerForStrip,
-    /// No store can take a replica or strip without becoming crowded.
+    /// No store can take a replica or strip without becoming nearly full.
     NoRoom,
-    /// The same within its label.
+    /// No store within the chunk's label has enough space.
     NoRoomInLabel,
-    /// Only stores in racks that have enough of the chunk could take it.
+    /// The only possible targets are in racks that already hold their share of the chunk.
     NoRack,
     /// The masters would refuse the step with this code.
     Refused(Code),
 }
 
 impl Reason {
-    /// What an administrator reads.
+    /// The explanation that `cairn admin repair` shows.
     pub fn text(self) -> &'static str {
         match self {
             Reason::Begun => "",
@@ -146,14 +145,13 @@ impl Reason {
     }
 }
 
-/// What a chunk needs.
+/// The planner's decision for a chunk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Plan {
-    /// Nothing.
     Fine,
-    /// This step, for the most urgent flaw that has one.
+    /// The next step, for the most urgent flaw that can be repaired now.
     Step(Flaw, Step),
-    /// It has this flaw, and has to wait.
+    /// The chunk has this flaw, but its repair has to wait.
     Blocked(Flaw, Reason),
 }
 
@@ -164,7 +162,7 @@ pub struct Planner<'a> {
     stores: &'a StoreView,
 }
 
-/// A chunk, and what its policy asks of it.
+/// A chunk under examination, with its stores and the label that its policy demands.
 #[derive(Clone, Copy)]
 struct Case<'a> {
     state: &'a Metadata,
@@ -205,11 +203,12 @@ impl<'a> Planner<'a> {
                 Err(reason) if reason.is_brief() => return Plan::Blocked(flaw, reason),
                 // The stores are as even as the rules for this chunk allow.
                 Err(_) if flaw == Flaw::Unbalanced => {}
-                // Health tells of crowded chunks by their sets, so a reason of the label says more.
+                // The health report shows crowded racks anyway, so a blocked label move is the more useful
+                // reason.
                 Err(reason) if matches!(plan, Plan::Fine | Plan::Blocked(Flaw::Crowded, _)) => {
                     plan = Plan::Blocked(flaw, reason)
                 }
-                // The plan has the reason of a more urgent flaw.
+                // Keep the reason of the more urgent flaw.
                 Err(_) => {}
             }
         }
@@ -273,7 +272,7 @@ impl Case<'_> {
         spread.can_be_wider(|| self.stores.racks_in_use(self.label) > filled)
     }
 
-    /// The bytes that one of its stores has.
+    /// The size of one replica or strip of the chunk.
     fn bytes(self) -> u64 {
         traffic::bytes_on_each(self.state, self.handle, self.chunk)
     }

@@ -11,7 +11,7 @@
 //! | Another `MasterRequest` | `requests/others.rs` | `Rpc::client` of the master |
 //! | `AccessRequest` | `requests/others.rs` | `Rpc::access` of the master |
 //!
-//! A request that is an event also needs its words in `events/deeds.rs`.
+//! A request that is an event also needs its text in `events/deeds.rs`.
 //!
 //! A new `MasterReply` must also enter the match of `configs` in `master/src/rpc/capabilities.rs`, which says
 //! what chunks it names. The compiler asks for that.
@@ -39,26 +39,26 @@ use common::wire::path::Route;
 use common::{ChunkHandle, Code, Feature, FileId, Refusal};
 use std::borrow::Cow;
 
-/// All that is known of a request without carrying it out. `Description::new` is the most careful one, and
-/// the other methods add to it.
+/// The static properties of a request. `Description::new` gives the most restrictive defaults, and the
+/// builder methods add to them.
 pub struct Description<'a> {
-    /// What the caller needs.
+    /// The right that the caller needs.
     pub need: Need,
-    /// Who answers.
     pub answerer: Answerer,
-    /// The first state machine version in which all masters know it. The leader refuses it before.
+    /// The first state machine version that supports the request. The leader refuses it in earlier versions.
     pub rules: u16,
     /// Whether a change makes the state larger, so that a master with a full disk refuses it.
     pub grows: bool,
-    /// Why a change is refused before it takes space in the log.
+    /// Set if the change is malformed, so that the leader refuses it without logging it.
     pub flaw: Option<Refusal>,
-    /// Whether it is an event when it is carried out.
+    /// Whether the request is recorded in the event log.
     pub is_event: bool,
-    /// The paths, in the order in which they are judged.
+    /// The request's paths, in the order in which they are checked.
     pub(crate) paths: Vec<UsedPath<'a>>,
-    /// The files that it names by their ids.
+    /// The files that the request names by id.
     pub(crate) files: Vec<(FileId, FileUse)>,
-    /// The chunk, and the snapshot for which it is read, or 0. A change of it changes its file's attributes.
+    /// The chunk that the request names, and the snapshot for which it is read, or 0. Changing the chunk
+    /// changes its file's attributes.
     pub(crate) chunk: Option<(ChunkHandle, u64)>,
     pub(crate) limited: Limited,
     pub(crate) more_conflicts: Option<Box<MoreConflicts<'a>>>,
@@ -76,9 +76,9 @@ pub enum Answerer {
     /// `Metadata::answer` at the leader, at once. The answer may lack the last second of changes in delegated
     /// directories.
     State,
-    /// Code of the master's process.
+    /// The master's RPC layer, outside this crate.
     Process,
-    /// The same, but only when other clients have done something, or after a while. So it is never slow.
+    /// The master's RPC layer, after an event or a timeout. Such a request is never reported as slow.
     LongPoll,
 }
 
@@ -94,27 +94,27 @@ pub(crate) struct UsedPath<'a> {
 /// leads through, or in which the file at the path has a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Use {
-    /// It only takes the policy from there.
+    /// Only reads the policy that applies at the path.
     Imitates,
-    /// It looks the path up. The attributes of a directory may be those of a moment ago.
+    /// Looks the path up. The attributes of a directory may be slightly stale.
     Looks,
-    /// It reads the names in the directory, or changes something of it that mounts do not cache.
+    /// Lists the directory, or changes a setting of it that mounts do not cache.
     Enters,
-    /// The same for everything below the path.
+    /// Like `Enters`, for the whole tree below the path.
     Covers,
-    /// It changes the attributes of the inode.
+    /// Changes the attributes of the inode.
     Alters,
-    /// The same, and afterwards nobody may create inodes in the directory without the masters.
+    /// Changes an ACL, after which no client may create inodes in the directory under a delegation.
     Guards,
-    /// It creates the last name, but never replaces it. So a limited client may name its own root.
+    /// Creates the last name, but never replaces it. So a limited client may name its own root.
     Ensures,
-    /// It creates the last name, or gives it to another file.
+    /// Creates the last name, or gives it to another file.
     Creates,
-    /// It removes or replaces the last name, which may be that of an empty directory.
+    /// Removes or replaces the last name, which may be an empty directory.
     Removes,
-    /// It removes the last name, with everything below it.
+    /// Removes the last name, with everything below it.
     RemovesTree,
-    /// It moves the inode to the request's other path, with everything below it.
+    /// Moves the inode to the request's other path, with everything below it.
     Moves,
 }
 
@@ -122,24 +122,23 @@ pub(crate) enum Use {
 /// file up before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FileUse {
-    /// It reads or locks the file, which may be in a snapshot.
+    /// Reads or locks the file, which may be in a snapshot.
     Reads,
-    /// It changes the file, but nothing that a mount can have in its cache.
+    /// Changes the file, but nothing that a mount can have in its cache.
     Prepares,
-    /// It changes the file's data, length or times.
+    /// Changes the file's data, length or times.
     Writes,
 }
 
 /// Whether a client that is limited to a directory may send a request.
 #[derive(Clone, Copy)]
 pub(crate) enum Limited {
-    /// No.
     Refused,
-    /// If all paths, files and chunks of the description lie within its directory.
+    /// Allowed if all the request's paths, files and chunks lie within the client's directory.
     Within,
-    /// This code decides instead, and may change the request so that it concerns only what lies within.
+    /// This function decides, and may rewrite the request to stay within the client's directory.
     Request(fn(&Metadata, &Limits, &mut MasterRequest) -> Answer<()>),
-    /// The same for a change.
+    /// Like `Request`, for a mutation.
     Mutation(fn(&Metadata, &Limits, &mut Mutation, &mut Replaced) -> Answer<()>),
 }
 
@@ -198,7 +197,8 @@ impl<'a> Description<'a> {
         Description { rules: self.rules.max(feature.version()), ..self }
     }
 
-    /// The change deletes or returns something, or is needed to continue with existing files.
+    /// Allows the change even if a master's disk is full, because it frees something or is needed to keep
+    /// using existing files.
     fn also_on_full_disk(self) -> Self {
         Description { grows: false, ..self }
     }
@@ -207,7 +207,7 @@ impl<'a> Description<'a> {
         Description { is_event, ..self }
     }
 
-    /// Refuses a change with `BadArgument`. The first flaw counts.
+    /// Refuses a change with `BadArgument` if it is invalid. The first reason wins.
     fn invalid_if(mut self, is_invalid: bool, why: &str) -> Self {
         if is_invalid {
             self.flaw.get_or_insert_with(|| Refusal::new(Code::BadArgument, why));
@@ -223,13 +223,13 @@ impl<'a> Description<'a> {
         self
     }
 
-    /// Refuses a change if the client's rack or host is too long.
+    /// Refuses a change whose placement hint (the client's rack or host) is too long.
     fn near(self, near: &str) -> Self {
         self.invalid_if(near.len() > NAME_BYTES_MAX, "near: at most 255 bytes")
     }
 
-    /// Names code that finds a conflict where the paths do not tell it, because it depends on the state. It
-    /// runs after the paths were judged, and only if there are delegations. `Metadata::conflict_at` helps.
+    /// Sets a callback that finds delegation conflicts which depend on the state, typically with
+    /// `Metadata::conflict_at`. It runs after the paths are checked, and only if there are delegations.
     pub fn conflicts(
         self,
         find: impl Fn(&Metadata, Asker) -> Option<DelegationConflict> + Send + Sync + 'a,
@@ -237,13 +237,14 @@ impl<'a> Description<'a> {
         Description { more_conflicts: Some(Box::new(find)), ..self }
     }
 
-    /// Names code that adds what else mounts must drop from their caches, after the places of the paths,
-    /// files and chunk.
+    /// Sets a callback that adds cache entries to invalidate, beyond those of the request's paths, files and
+    /// chunk.
     fn drops(self, add: impl Fn(&mut Places) + Send + Sync + 'a) -> Self {
         Description { more_places: Some(Box::new(add)), ..self }
     }
 
-    /// The list of slow requests shows no file: there are several, or the path leads elsewhere afterwards.
+    /// Omits the file from the list of slow requests, because there are several, or the path resolves
+    /// differently afterwards.
     fn without_subject(self) -> Self {
         Description { has_subject: false, ..self }
     }

@@ -53,12 +53,13 @@ impl Metadata {
         let number = or_not_found(self.snapshots.find(root, name), name)?;
         self.snapshots.remove(number);
         if self.rules.has(Feature::EndedClones) {
-            // A clone from this snapshot may not have its fork yet, and writes to the chunk no longer wait for one of the
-            // snapshot's. The state does not say which clones these are. The clients of the others copy the data instead.
+            // A pending clone from this snapshot is no longer protected from writes to its source. The state
+            // does not record which clones these are, so cancel all; their clients copy the data instead.
             self.drop_clones();
         }
         if self.rules.has(Feature::AbandonedForks) {
-            // A primary that has restarted or was replaced does not return to its fork before the next write.
+            // Abandon forks that no snapshot needs now. After a restart or failover, their primary would not
+            // resume them before the next write.
             let forking = self.snapshots.tables().forking.keys().copied();
             let unneeded = forking.filter(|handle| self.snapshots.needed_by(*handle, &self.chunks).is_none());
             for handle in unneeded.collect::<Vec<_>>() {
@@ -173,7 +174,7 @@ impl Metadata {
         self.chunks.get(&part.handle).is_some_and(|chunk| chunk.sealed && part.length < chunk.length)
     }
 
-    /// The part of a file that a chunk is. Search from the end, where files grow.
+    /// The entry for a chunk in its file's list. The search begins at the end, where files grow.
     pub(crate) fn part_of(&self, handle: ChunkHandle) -> Option<&FilePart> {
         let file = self.tree.file(self.chunks.get(&handle)?.file)?;
         file.parts().iter().rev().find(|part| part.handle == handle)
@@ -204,8 +205,8 @@ impl Metadata {
             if let Some(length) = self.truncated_length(handle) {
                 self.chunks.change(handle, |chunk| chunk.length = length);
                 if self.rules.has(Feature::Erasure) {
-                    // A truncation of strips is answered before this. If this answer is lost, the primary must not hear
-                    // next that it can go on, so its epoch ends.
+                    // A truncation of a coded chunk was acknowledged before this point. Start a new epoch, so
+                    // that a primary that misses this reply is not allowed to write on its retry.
                     self.repairs.cancel(handle);
                     self.abandon_job(handle);
                     self.chunks.change(handle, |chunk| chunk.epoch = epoch.next());
@@ -223,7 +224,7 @@ impl Metadata {
         Ok(StoreReply::Fork { to: Some(self.fork_at(to, primary, members)), snapshot })
     }
 
-    /// Refuses writes to a chunk that no file has any more. The writer has not heard that its file was
+    /// Refuses writes to a chunk that no file has any more. The writer does not know yet that its file was
     /// truncated. Snapshots since then contain the file without this chunk.
     fn refuse_write_if_dropped(&mut self, handle: ChunkHandle) -> Answer<()> {
         if self.part_of(handle).is_some() {
@@ -233,7 +234,7 @@ impl Metadata {
         Err(Refusal::new(Code::NoSuchChunk, handle))
     }
 
-    /// These stores may create this fork from now on.
+    /// Records that these stores may create the fork `to`, and returns its configuration.
     pub(crate) fn fork_at(
         &mut self,
         to: ChunkHandle,

@@ -18,20 +18,18 @@ use imbl::OrdMap;
 /// Whether a store is in service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum StoreState {
-    /// It has this lease.
+    /// The store has this lease.
     Up(SessionId),
-    /// Its last lease has ended.
+    /// The store's last lease has ended.
     Down,
 }
 
 /// A data directory of a chunkserver.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct StoreRecord {
-    /// The chunkserver.
     pub server: ServerId,
-    /// What it reported when it registered. Capacity and use are kept up to date.
+    /// The store's last registration. Capacity and use are kept up to date.
     pub register: Register,
-    /// Whether it has a lease.
     pub state: StoreState,
     /// Chunks that were placed here recently, in units of 1/256 chunk, as of `recent_ns`. Halved at each
     /// multiple of `RECENT_HALVED_NS` of log time, at the same moments for all stores, so that they can be
@@ -48,17 +46,17 @@ pub struct StoreRecord {
 pub(crate) struct AcceptedSize {
     pub voters: u64,
     pub servers: u64,
-    /// The most replicas that files wanted then.
+    /// The highest replication that files wanted when the size was accepted.
     pub replicas: u64,
 }
 
-/// Chunks that were placed recently count half after ten seconds.
+/// The half-life of `StoreRecord::recent`.
 const RECENT_HALVED_NS: u64 = 10_000_000_000;
 /// One chunk in `StoreRecord::recent`.
 pub(crate) const RECENT_ONE: u32 = 256;
 
 impl StoreRecord {
-    /// Its lease, if it has one.
+    /// The store's lease, if it has one.
     pub fn session(&self) -> Option<SessionId> {
         match self.state {
             StoreState::Up(session) => Some(session),
@@ -78,7 +76,7 @@ impl StoreRecord {
     }
 }
 
-/// What an image contains of the stores.
+/// The store tables, as they are saved in a Raft snapshot.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StoreTables {
     pub records: OrdMap<StoreId, StoreRecord>,
@@ -90,11 +88,10 @@ pub(crate) struct StoreTables {
     pub labels: OrdMap<StoreId, String>,
     /// The last position of its log that each store has reported, and the lease under which it did.
     pub positions: OrdMap<StoreId, (SessionId, u64)>,
-    /// Servers that are drained.
     pub draining: OrdMap<ServerId, ()>,
     /// Servers in maintenance, and the log time at which that ends.
     pub maintained: OrdMap<ServerId, u64>,
-    /// The same for masters, by their ids.
+    /// Masters in maintenance, and the log time at which that ends.
     pub maintained_masters: OrdMap<u64, u64>,
     /// Stores that never come back: declared lost, or removed from the list.
     pub declared_lost: OrdMap<StoreId, ()>,
@@ -113,7 +110,6 @@ pub struct Stores {
     tables: StoreTables,
 }
 
-/// Anybody may read the records.
 impl std::ops::Deref for Stores {
     type Target = OrdMap<StoreId, StoreRecord>;
 
@@ -163,7 +159,7 @@ impl Stores {
         id
     }
 
-    /// A chunkserver has got this number with its certificate, so no other one may get it.
+    /// Marks an id as used, because a chunkserver has got it with its certificate.
     pub(crate) fn reserve_server(&mut self, id: ServerId) {
         self.tables.next_server = self.tables.next_server.max(id.0.saturating_add(1));
     }
@@ -173,7 +169,7 @@ impl Stores {
         ServerId(self.tables.next_server)
     }
 
-    /// Gives a store a lease, and a new one its id. `by` is the chunkserver if it has a certificate.
+    /// Gives a store a lease, and an id if it is new. `by` is the chunkserver if it has a certificate.
     pub(crate) fn register(
         &mut self,
         register: &Register,
@@ -256,7 +252,7 @@ impl Stores {
     }
 
     /// Whether a store can pass to another chunkserver: not while it has a lease, because the new process may
-    /// work on a copy of its directory. `from` must have it, if given.
+    /// work on a copy of its directory. If `from` is given, it must own the store.
     pub(crate) fn may_hand_over(&self, uuid: u128, from: Option<ServerId>, to: ServerId) -> Answer<()> {
         let Some((id, store)) = self.by_uuid(uuid) else { return Ok(()) };
         if store.server == to {
@@ -282,22 +278,18 @@ impl Stores {
 }
 
 impl Metadata {
-    /// All stores and their chunkservers.
     pub fn stores(&self) -> &Stores {
         &self.stores
     }
 
-    /// A store by its id.
     pub fn store(&self, id: StoreId) -> Option<&StoreRecord> {
         self.stores.get(&id)
     }
 
-    /// All stores, by id.
     pub fn all_stores(&self) -> impl Iterator<Item = (StoreId, &StoreRecord)> {
         self.stores.all()
     }
 
-    /// The version of the store table.
     pub fn table_version(&self) -> u64 {
         self.stores.tables.version
     }

@@ -36,7 +36,7 @@ impl Metadata {
         tree.upwards(inode).find_map(|at| self.cold_policies.get(&at))
     }
 
-    /// The same, unless that switches it off.
+    /// The cold policy in effect. An empty label switches it off.
     fn cold_policy(&self, tree: &Tree, inode: FileId) -> Option<&ColdPolicy> {
         self.nearest_cold_policy(tree, inode).filter(|policy| !policy.label.is_empty())
     }
@@ -126,8 +126,8 @@ impl Metadata {
         Ok(MasterReply::Unfinished(unfinished))
     }
 
-    /// A chunk is never reduced to one replica: nobody has read that one, and it may be damaged. A coded chunk keeps its strips,
-    /// and gets so many replicas if it is written to.
+    /// Changes a chunk's wanted number of replicas, but never reduces it to one: the survivor is unverified,
+    /// and may be damaged. A coded chunk keeps its strips, and uses the number when it is converted back.
     fn want_replicas(&mut self, handle: ChunkHandle, replicas: u8) {
         let chunk = self.chunks[&handle].clone();
         let before = self.chunks.coding(handle).map_or(chunk.want, |coding| coding.replicas);

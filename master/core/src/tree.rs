@@ -37,19 +37,19 @@ pub(crate) struct Tree {
     pub policies: OrdMap<FileId, Policy>,
     /// The totals of everything below each directory that is not empty.
     pub totals: OrdMap<FileId, Totals>,
-    /// The same for extended attributes. Only those of the live tree are complete.
+    /// The bytes of extended attributes below each directory. Complete only in the live tree.
     pub attribute_totals: AttributeTotals,
     /// The attributes that few inodes have.
     pub extras: OrdMap<FileId, Arc<Extra>>,
-    /// Digests of the data of objects. Whatever may change the data of a file drops them.
+    /// Digests of the data of objects. Any change to a file's data removes its tag.
     pub tags: Tags,
-    /// Only those of the live tree are complete.
+    /// When the data of files last changed. Complete only in the live tree.
     pub data_times: DataTimes,
-    /// The directories with uploads in parts. Only that of the live tree is complete.
+    /// The directories with multipart uploads. Complete only in the live tree.
     pub uploads: UploadIndex,
-    /// Inodes that the present entry has changed, and whether they got or lost a name.
+    /// Inodes that the current log entry has changed, and whether they got or lost a name.
     pub changed: Vec<(FileId, bool)>,
-    /// Inodes without a name whose totals or extended attributes the present entry has changed.
+    /// Unnamed inodes whose totals or extended attributes the current log entry has changed.
     pub reweighed: Vec<FileId>,
 }
 
@@ -273,7 +273,7 @@ impl Tree {
         self.changed.push((id, false));
     }
 
-    /// The same without telling mounts of a change.
+    /// Moves an inode's usage to another owning directory, without recording a change for the mounts' caches.
     pub fn count_in(&mut self, id: FileId, parent: FileId) {
         let (weight, attributes, before) =
             (self.weight(id), self.attribute_bytes(id), self.inodes[&id].parent);
@@ -343,7 +343,7 @@ impl Tree {
         }
     }
 
-    /// Drops what is known of the data of a file.
+    /// Discards a file's content tag and recorded data time.
     pub fn on_data_changed(&mut self, id: FileId) {
         self.tags.set(id, None);
         self.data_times.forget(id);
@@ -356,8 +356,8 @@ impl Tree {
         self.change(id, |inode| (inode.mtime_ns, inode.ctime_ns) = (mtime_ns, now));
     }
 
-    /// Call this before a change of the modification time: if `TIMES_AGREE` stands for the access time, that
-    /// is stored separately now, because it stays.
+    /// Call this before changing the modification time. An access time that is only implied by `TIMES_AGREE`
+    /// is stored explicitly, so that it keeps its value.
     pub fn keep_atime(&mut self, id: FileId) {
         let inode = &self.inodes[&id];
         if inode.times_agree() {
@@ -383,7 +383,8 @@ impl Tree {
                 self.change_extra(id, |extra| extra.atime_ns = extra.atime_ns.or(Some(before)));
             }
             self.change(id, |inode| inode.mtime_ns = mtime);
-            // A mount that has set the time reports no time for the writes before.
+            // Assume that the data changed: a mount that sets the modification time reports no time for its
+            // earlier writes.
             self.on_data_changed(id);
         }
         if let Some(atime) = atime {
@@ -399,14 +400,14 @@ impl Tree {
         std::iter::successors(up(&id), up)
     }
 
-    /// The same, beginning with the inode itself.
+    /// The inode itself, and then the directories above it.
     pub fn upwards(&self, id: FileId) -> impl Iterator<Item = FileId> {
         std::iter::once(id).chain(self.above(id))
     }
 
-    /// The last of these: the root, or an inode without a name.
+    /// The highest ancestor of an inode: the root, or an inode without a name.
     pub fn top_of(&self, id: FileId) -> FileId {
-        // The directories of a damaged image can form a circle.
+        // In a damaged Raft snapshot, the directories can form a cycle.
         self.above(id).take(self.inodes.len()).last().unwrap_or(id)
     }
 
@@ -422,8 +423,8 @@ impl Tree {
         self.path_from_top(id).and_then(from_root)
     }
 
-    /// Those of these directories that have a path, each with it. This searches each directory above them
-    /// only once, however many of them it contains.
+    /// The paths of these directories, omitting deleted ones. Each ancestor is scanned only once, however
+    /// many of the directories it contains.
     pub fn paths_of(&self, directories: &[FileId]) -> impl Iterator<Item = (FileId, Vec<u8>)> {
         let mut sought: BTreeMap<FileId, BTreeSet<FileId>> = BTreeMap::new();
         for mut at in directories.iter().copied() {
@@ -456,7 +457,7 @@ impl Tree {
         self.path_by_names(id, |parent, child| Some(self.entries(parent).find(|(id, _)| *id == child)?.1))
     }
 
-    /// The same, where `name_in` finds the name that a directory has for an inode.
+    /// Like `path_from_top`, where `name_in` finds the name that a directory has for an inode.
     fn path_by_names<'a>(
         &self,
         id: FileId,

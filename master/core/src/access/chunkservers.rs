@@ -34,7 +34,8 @@ impl Metadata {
         }
     }
 
-    /// Gives a chunkserver that runs without a certificate one under the number that it has. The first key wins.
+    /// Certifies a chunkserver that runs without a certificate, under its existing id. The first key to
+    /// enroll wins.
     pub(super) fn enroll(&mut self, server_uuid: u128, key: PublicKey, name: &str) -> Answer<ServerId> {
         if !self.access.is_permissive() {
             return refuse(Code::NoRight, "a chunkserver needs a join token; `cairn admin token` makes one");

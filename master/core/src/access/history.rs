@@ -20,11 +20,11 @@ use common::wire::path::Route;
 use common::{ClientNumber, Code, FileId};
 use imbl::OrdMap;
 
-/// The clients that must keep history.
+/// The clients that were added with `--keep-history`, and cannot destroy snapshots or the trash.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HistoryKeepers {
     clients: OrdMap<ClientNumber, ()>,
-    /// Whether a change of one of them is being applied. It is false between log entries.
+    /// Whether a change by such a client is being applied. False between log entries.
     is_acting: bool,
 }
 
@@ -51,7 +51,7 @@ impl HistoryKeepers {
     }
 }
 
-/// How a name can be deleted without the trash.
+/// The ways in which a name could be deleted permanently, bypassing the trash.
 #[derive(Clone, Copy)]
 struct Exposure {
     has_no_trash: bool,
@@ -61,12 +61,12 @@ struct Exposure {
 }
 
 impl Exposure {
-    /// What is in the trash may return to any directory that has one, also if the trash is off in `/`.
+    /// The exposure of a trash entry: it may be restored to any directory with a trash, even if the trash is
+    /// off in `/`.
     const DELETED: Exposure = Exposure { has_no_trash: false, is_below_no_trash: true, is_in_uploads: false };
 }
 
 impl Access {
-    /// The clients that cannot destroy history.
     pub fn history_keepers(&self) -> impl Iterator<Item = ClientNumber> {
         self.history_keepers.all().keys().copied()
     }
@@ -81,7 +81,8 @@ impl Metadata {
         done
     }
 
-    /// Refuses a change by which a client that must keep history would destroy it, or have others do so.
+    /// Refuses a change by which a `--keep-history` client would destroy snapshots or trash, directly or
+    /// through other clients.
     pub(super) fn guard_history(&self, by: &Limits, mutation: &Mutation) -> Answer<()> {
         if !self.access.history_keepers.contains(by.client) {
             return Ok(());
@@ -119,7 +120,7 @@ impl Metadata {
             Mutation::DeleteSnapshot { .. } => cannot("delete snapshots", others),
             Mutation::Delegation(_) => cannot("delay its changes", "mount without write-behind"),
             Mutation::EmptyTrash { .. } => cannot("empty the trash", others),
-            // A file that has neither a name nor an entry in the trash is no history.
+            // A file with neither a name nor a trash entry needs no protection.
             Mutation::Link { from, .. }
                 if self.tree.resolve(from).is_ok_and(|file| self.unnamed.can_be_named(file)) =>
             {
@@ -138,7 +139,7 @@ impl Metadata {
             Mutation::PutObject(put) => {
                 let Source::Moved { from } = &put.source else { return Ok(()) };
                 let [from, to] = [from, &put.key].map(|key| [&put.bucket.path[..], key].join(&b'/'));
-                // Together they can be longer than a path may be.
+                // Bucket path and key together can exceed the maximum length of a path.
                 if Route::of(&from).is_err() || Route::of(&to).is_err() {
                     return cannot("move an object with this key", "make a copy instead");
                 }
@@ -148,8 +149,8 @@ impl Metadata {
         }
     }
 
-    /// How the last name of a path is exposed, whether it exists or not. `None` if the path is invalid or leads out of
-    /// the client's directory: the change is refused for that.
+    /// How the last name of a path, existing or not, could be deleted permanently. `None` if the path is
+    /// invalid or leaves the client's directory, for which the change is refused anyway.
     fn exposure(&self, by: &Limits, path: &[u8]) -> Option<Exposure> {
         let Route { from, names } = Route::of(path).ok()?;
         let directories = &names[..names.len().saturating_sub(1)];

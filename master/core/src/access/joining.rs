@@ -14,7 +14,7 @@ const MASTERS: u64 = 3;
 /// Maximum number of valid join tokens.
 const TOKENS_MAX: usize = 1024;
 
-/// Checks that a member that repeats its request is what it asks for.
+/// Checks that a member that retries its request asks for the role that it already has.
 fn check_role(known: Principal, role: &Role) -> Answer<()> {
     match (known, role) {
         (Principal::Master(_), Role::Master { .. })
@@ -27,9 +27,9 @@ fn check_role(known: Principal, role: &Role) -> Answer<()> {
 }
 
 impl Access {
-    /// Checks that a token admits an applicant. It also has to if the applicant is a member already and repeats its
-    /// request, because it has not received the answer: otherwise, everybody with an old credential file could get a new
-    /// certificate. Returns which member it is, if so.
+    /// Checks that a join token admits an applicant, and returns the applicant's identity if it is a member
+    /// already. A member that retries after a lost reply needs the token, too: otherwise any old credential
+    /// file could get a new certificate.
     pub fn may_join(
         &self,
         token: &[u8; 32],
@@ -43,10 +43,10 @@ impl Access {
             }
         };
         let too_old = || refuse(Code::NoRight, format!("the join token is unknown or too old; {again}"));
-        // Anybody can ask with a wrong one, so this comes before the search for the applicant among all members.
+        // Anybody can send a wrong token, so check it before the costly search among all members.
         let Some(token) = self.tokens.get(token) else { return too_old() };
         let known = self.member_with(&applicant.key);
-        // A member was admitted in time.
+        // An expired token is still good for the retry of a member that it has admitted.
         if now_ns >= token.until_ns && known.is_none() {
             return too_old();
         }
@@ -90,7 +90,7 @@ impl Access {
 }
 
 impl Metadata {
-    /// Gives a new member its number, and a known key the one that it has.
+    /// Assigns a number to a new member. A known key keeps its number.
     pub(super) fn admit(&mut self, applicant: &Applicant, token: Option<&[u8; 32]>) -> Answer<Principal> {
         let Applicant { key, role, name } = applicant;
         let (key, name) = (*key, name.clone());
@@ -151,7 +151,7 @@ impl Metadata {
         self.access.may_name_client(&name)?;
         self.may_limit(&rights)?;
         if let Some(store) = self.plain_store().filter(|_| self.access.is_permissive()) {
-            // The client could not reach it.
+            // A client with a certificate could not connect to that chunkserver.
             return refuse(Code::Busy, format!("the chunkserver of {store} has no certificate yet"));
         }
         if self.access.clients.len() >= CLIENTS_MAX {
@@ -162,7 +162,7 @@ impl Metadata {
         Ok(id)
     }
 
-    /// The log's time after so many milliseconds.
+    /// The log time `ms` milliseconds from now.
     pub(super) fn after_ms(&self, ms: Option<u64>) -> Option<u64> {
         ms.map(|ms| self.clock_ns.saturating_add(ms.saturating_mul(1_000_000)))
     }

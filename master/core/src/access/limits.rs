@@ -24,8 +24,8 @@ use common::wire::delegation::DelegationRequest;
 use common::wire::path::{PathBytes, Route, entry_path, inode_path};
 use common::{ChunkHandle, ClientNumber, Code, Feature, FileId, PeerIdentity, Principal, Refusal, RequestId};
 
-/// The fields with the paths of a request's description, in the same order. The paths of requests that are
-/// not named here are judged all the same, but stay as the client wrote them.
+/// The path field of a request, for rewriting. Paths of requests that are not listed here are still checked,
+/// but stay as the client wrote them.
 fn request_paths(request: &mut MasterRequest) -> Option<&mut PathBytes> {
     use MasterRequest::{List, ListPlus, Lookup, Policy, Space, Stat, Usage, Xattrs};
     match request {
@@ -35,8 +35,8 @@ fn request_paths(request: &mut MasterRequest) -> Option<&mut PathBytes> {
     }
 }
 
-/// The same for a change. One that puts its path into the trash must be here: the inode at which that path
-/// begins decides which limited clients see the entry.
+/// The path fields of a mutation, in the order of its `Description`. Each mutation that records its path in
+/// the trash must be listed: the inode at which that path begins decides which limited clients see the entry.
 fn mutation_paths(mutation: &mut Mutation) -> Vec<&mut PathBytes> {
     match mutation {
         Mutation::Mkdir { path, .. }
@@ -83,18 +83,18 @@ impl Metadata {
     pub fn limits(&self, caller: &PeerIdentity) -> Option<Limits> {
         let PeerIdentity::Member { who: Principal::Client(client), key } = caller else { return None };
         let known = self.access.clients.get(client).filter(|known| known.key == *key);
-        // A client that was removed since then sees nothing.
+        // A client that was removed after `permits` accepted it sees nothing.
         let Some(known) = known else { return Some(Limits { client: *client, root: NOWHERE }) };
         let is_limited = self.access.is_limited(*client, &known.rights);
         is_limited.then_some(Limits { client: *client, root: known.rights.root })
     }
 
-    /// Refuses a client that is limited to something else than a directory, or not only limited to it.
+    /// Refuses rights whose root is not a directory, or that combine a root with administration.
     pub(super) fn may_limit(&self, rights: &Rights) -> Answer<()> {
         if rights.root == FileId::ROOT {
             return Ok(());
         }
-        // Stores check the requests of such a client by capabilities, which the masters make from these.
+        // Stores authorize a limited client by capabilities, which the masters sign with these secrets.
         let has_secrets = !self.access.secrets.is_empty();
         require(has_secrets, Code::BadArgument, "clients cannot be limited to a directory")?;
         require(!rights.admin, Code::BadArgument, "an administrator cannot be limited to a directory")?;
@@ -107,11 +107,11 @@ impl Metadata {
         require(is_directory && self.tree.is_live(root), Code::NotADirectory, root)
     }
 
-    /// Changes a request so that it can only concern what lies within the root, or refuses it. The answers to
-    /// `Trash`, `Snapshots`, `Quotas` and `ChangedByOthers` need a filter, too: `answer` has it.
+    /// Rewrites a request so that it stays within the client's root, or refuses it. `answer` also filters the
+    /// replies to `Trash`, `Snapshots`, `Quotas` and `ChangedByOthers`.
     ///
     /// # Errors
-    /// The client may not send this. What lies outside is refused as if it did not exist.
+    /// The client may not send this request. Anything outside the root is refused as if it did not exist.
     pub fn limit_request(&self, by: &Limits, request: &mut MasterRequest) -> Answer<()> {
         self.judge_request(by, request, &mut Replaced::default())
     }
@@ -135,8 +135,8 @@ impl Metadata {
         Ok(())
     }
 
-    /// The log contains a change as the client wrote it, because a rename may come before it: this is called
-    /// again when the entry is applied.
+    /// Confines a mutation to the client's root. Runs again when the entry is applied, because a rename may
+    /// be logged first; so the log contains the mutation as the client wrote it.
     fn judge_mutation(&self, by: &Limits, mutation: &mut Mutation, replaced: &mut Replaced) -> Answer<()> {
         if let Mutation::Conditional(conditional) = mutation {
             return self.judge_mutation(by, &mut conditional.change, replaced);
@@ -152,7 +152,8 @@ impl Metadata {
         Ok(())
     }
 
-    /// Judges all that a description names. Returns its paths as they begin at the root.
+    /// Checks that the paths, files and chunk of a request lie within the client's root. Returns the paths,
+    /// rewritten to begin there.
     fn judge_described(
         &self,
         by: &Limits,
@@ -171,7 +172,8 @@ impl Metadata {
         Ok(paths)
     }
 
-    /// Judges a path. One that begins at `/` and leads through the client's root begins there afterwards.
+    /// Checks that a path lies within the client's root. An absolute path is rewritten to begin at the root's
+    /// inode.
     pub(crate) fn limit_path(
         &self,
         by: &Limits,
@@ -215,7 +217,7 @@ impl Metadata {
         require(self.has_chunk(by, handle, snapshot), Code::NoSuchChunk, handle)
     }
 
-    // --- requests that are judged by code of their own ---------------------------------------
+    // --- requests with checks of their own ---
 
     pub(crate) fn limit_publish(
         &self,
@@ -226,7 +228,7 @@ impl Metadata {
         let Mutation::Publish { file, path, .. } = change else { return no_right(by.client) };
         self.limit_path(by, path, Use::Creates, replaced)?;
         self.limit_inode(by, *file)?;
-        // It sets the length of the last chunk, which a snapshot may take from there. New files are in no
+        // `Publish` sets the length of the last chunk, on which a snapshot may depend. New files are in no
         // snapshot.
         require(!self.has_needed_end(*file), Code::BadArgument, file)
     }
@@ -235,17 +237,19 @@ impl Metadata {
         let Mutation::AddChunk { file, declare, .. } = change else { return no_right(by.client) };
         self.limit_inode(by, *file)?;
         if self.has_needed_end(*file) {
-            // The same: the client has the primary seal the chunk.
+            // A snapshot may depend on the last chunk's length, so the primary must seal the chunk; the
+            // client may not declare the length.
             *declare = None;
         }
         Ok(())
     }
 
-    /// The reports of files within the root count in any case. `answer_reports` tells the client of the others.
+    /// Removes the write reports for files outside the root, and keeps the rest. `answer_reports` lists the
+    /// removed files in the reply.
     pub(crate) fn limit_reports(&self, by: &Limits, change: &mut Mutation, _: &mut Replaced) -> Answer<()> {
         let Mutation::ReportWrites { files } = change else { return no_right(by.client) };
         files.retain_mut(|report| {
-            // The chunk counts, whatever file it belongs to.
+            // The reported chunk could belong to another file, so it is checked separately.
             report.open = report.open.filter(|(handle, _)| self.has_chunk(by, *handle, 0));
             self.is_within(by.root, report.file)
         });
@@ -263,7 +267,8 @@ impl Metadata {
         Ok(())
     }
 
-    /// A batch is judged change by change, since it can create the directories that it changes.
+    /// Confines a delegation request to the client's root. A batch is checked later, change by change, since
+    /// it can create the directories that it changes.
     pub(crate) fn limit_delegation(
         &self,
         by: &Limits,
@@ -287,8 +292,9 @@ impl Metadata {
         Ok(())
     }
 
-    /// The request names no snapshot, although the client may read the chunk for one. Then the chunk itself must
-    /// serve that snapshot. If a fork does, the chunk may belong to anybody by now.
+    /// Checks a `PrimarySilent` report. It names no snapshot, so the chunk is also accepted if it serves any
+    /// snapshot that the client may read. If a fork serves that snapshot instead, the chunk may belong to
+    /// anybody by now.
     pub(crate) fn limit_silent(&self, by: &Limits, request: &mut MasterRequest) -> Answer<()> {
         let MasterRequest::PrimarySilent { handle, .. } = *request else { return no_right(by.client) };
         let serves =
@@ -296,8 +302,8 @@ impl Metadata {
         if self.snapshots.keys().any(serves) { Ok(()) } else { self.limit_chunk(by, handle, 0) }
     }
 
-    /// A client can always return what it has claimed. Otherwise, the locks of a file that was moved out would
-    /// stay.
+    /// A client can always return its lock delegations. Otherwise a file that was moved out of its root would
+    /// stay locked.
     pub(crate) fn limit_unclaim(&self, by: &Limits, change: &mut Mutation, _: &mut Replaced) -> Answer<()> {
         let Mutation::Unclaim { holder, of, .. } = *change else { return no_right(by.client) };
         match self.locks.tables().claims.contains_key(&(of, holder)) {
@@ -341,10 +347,11 @@ impl Metadata {
         self.tree.encloses(root, directory) || self.enclosing(directory).any(|at| at == root)
     }
 
-    /// A directory and all within which it lies. After the top of a removed tree comes its home.
+    /// A directory and its ancestors. Above the top of a deleted tree, the walk continues at the client root
+    /// in which it was deleted (`homes`).
     pub(crate) fn enclosing(&self, directory: FileId) -> impl Iterator<Item = FileId> {
         let home = |at: &FileId| self.homes.get(&self.tree.above(*at).last().unwrap_or(*at)).copied();
-        // No home leads back to the same inode, so there are at most as many steps as homes.
+        // `homes` has no cycles, so its size bounds the number of steps.
         let starts = std::iter::successors(Some(directory), home).take(self.homes.len() + 1);
         starts.flat_map(|at| self.tree.upwards(at))
     }
@@ -427,8 +434,8 @@ impl Metadata {
         }
     }
 
-    /// Names the files whose reports `limit_reports` has left out. A refusal would cost the other files theirs, since released
-    /// clients do not send them again.
+    /// Replies with the files whose write reports `limit_reports` has removed. Refusing the whole request
+    /// would lose the other reports, since released clients do not resend them.
     fn answer_reports(&self, by: &Limits, requested: &Mutation) -> MasterReply {
         let Mutation::ReportWrites { files } = requested else { return MasterReply::Done };
         let left_out: Vec<FileId> =
@@ -448,7 +455,7 @@ impl Metadata {
             || owner.is_some_and(|dir| !self.is_within(by.root, dir))
     }
 
-    // --- homes -------------------------------------------------------------------------------
+    // --- the client roots of deleted inodes ---
 
     /// An inode has lost its last name, which was in this directory: remembers the nearest root of a client
     /// above it. The directory itself may be deleted for good while a program still has the file open.
@@ -465,15 +472,15 @@ impl Metadata {
         }
     }
 
-    /// An inode is deleted for good. If it is a root, files that lost their names in it may still be open, and
-    /// clients of directories above it reach them through it.
+    /// Forgets the client root of a permanently deleted inode, unless the inode is a root itself: files that
+    /// were deleted in it may still be open, and clients of higher directories reach them through its entry.
     pub(crate) fn forget_home(&mut self, inode: FileId) {
         if !self.access.roots.contains_key(&inode) {
             self.homes.remove(&inode);
         }
     }
 
-    /// A client was removed, which had this root.
+    /// Cleans up `homes` after a client with this root was removed.
     pub(crate) fn forget_root(&mut self, root: FileId) {
         if self.access.roots.is_empty() {
             self.homes = imbl::OrdMap::new();

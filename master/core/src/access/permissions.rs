@@ -1,20 +1,21 @@
-//! What a chunkserver may ask for its stores.
+//! Authorizes the requests that a chunkserver sends for its stores.
 
 use crate::{Answer, Metadata, require};
 use common::wire::chunk_master::StoreRequest;
 use common::{ChunkHandle, Code, Epoch, ServerId, StoreId};
 
 impl Metadata {
-    /// Whether a chunkserver may send this request: only for its own stores.
+    /// Checks that a chunkserver sends a request only for its own stores.
     ///
-    /// Whether the store is a replica of the chunk is not asked here. A store that is none any more learns
-    /// that from the answer, which is the chunk's configuration.
+    /// The store need not be a replica of the chunk: a former replica learns of its removal from the
+    /// configuration in the reply.
     ///
     /// # Errors
-    /// `NotInSession`: the store is not its own. `NotPrimary`: only the chunk's primary may ask this.
+    /// `NotInSession`: the store belongs to another chunkserver. `NotPrimary`: only the chunk's primary may
+    /// send this request.
     pub fn may_store(&self, server: ServerId, request: &StoreRequest) -> Answer<()> {
         match request {
-            // The log entry checks whose store it is.
+            // Ownership of the store is checked when the log entry is applied.
             StoreRequest::Register(_) => Ok(()),
             // The store may be new, or its disk may come from another chunkserver.
             StoreRequest::AskPosition { .. } => Ok(()),
@@ -58,7 +59,8 @@ impl Metadata {
         }
     }
 
-    /// In another epoch the log entry refuses: only its refusal is final (`decisions.rs`).
+    /// Checks that the store is the chunk's primary. A request with another epoch passes, so that the log
+    /// entry refuses it: only such a refusal is final (`decisions.rs`).
     fn is_its_primary(&self, store: StoreId, handle: ChunkHandle, epoch: Epoch) -> Answer<()> {
         let chunk = self.chunk(handle).filter(|chunk| chunk.epoch == epoch);
         require(chunk.is_none_or(|chunk| chunk.primary == store), Code::NotPrimary, handle)

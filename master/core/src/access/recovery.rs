@@ -10,12 +10,10 @@ use std::collections::BTreeSet;
 /// The master with which a recovered cluster continues.
 #[derive(Clone, Copy, Debug)]
 pub struct RecoveredMaster {
-    /// Its number.
     pub id: u64,
-    /// Its public key.
     pub key: PublicKey,
-    /// The lost master whose certificate it shows until the rotation ends. The backup lacks the private key with
-    /// which it could get one of its own.
+    /// The lost master whose certificate the new master presents until the rotation ends. The backup lacks
+    /// the private key to sign a new certificate.
     pub shown_as: Option<u64>,
 }
 
@@ -30,8 +28,8 @@ impl Access {
 }
 
 impl Metadata {
-    /// Begins anew with an authority that nobody knows yet: no private key is left with which the masters could show
-    /// the members who they are. All of them have to join again.
+    /// Installs a new authority, for when no private key is left with which the masters could authenticate to
+    /// the members. All members have to join again.
     pub fn replace_authority(&mut self, new: AuthorityKey) {
         let servers = self.access.servers().map(|(id, _)| Principal::Server(id));
         let clients = self.access.clients().map(|(id, _)| Principal::Client(id));
@@ -50,28 +48,31 @@ impl Metadata {
             authorities.iter().map(|public| key(public).unwrap_or_else(|| lost(public))).collect();
     }
 
-    /// After a recovery there is one master: the others are lost, and so are the join tokens that they made. `new`
-    /// begins a rotation. After that, nobody turns to a lost master any more.
+    /// Leaves `master` as the only master, and discards all join tokens. `new` begins a rotation, after which
+    /// no member trusts a lost master.
     pub fn recover_masters(&mut self, master: RecoveredMaster, new: Option<AuthorityKey>) {
         let RecoveredMaster { id, key, shown_as } = master;
         (self.access.masters, self.access.tokens) = (OrdMap::new(), OrdMap::new());
         self.access.put_master(id, MemberRecord { key, name: String::new() });
-        // Until the rotation ends, in which the new master gets a key of its own.
+        // The lost master's identity stays valid until the end of the rotation, which gives the new master
+        // its own key.
         self.access.earlier_keys = shown_as.into_iter().map(|lost| (lost, key)).collect();
         self.access.used_masters.extend(shown_as.map(|lost| (lost, ())));
-        // Also if a rotation was in progress: the lost masters have the private key of its authority, too.
+        // Rotate even if a rotation was in progress: the lost masters have the private key of that authority,
+        // too.
         if let Some(new) = new {
             self.access.authorities.insert(0, new);
             self.access.renewed = OrdMap::new();
         }
-        // The lost masters know them.
+        // The lost masters know the capability secrets.
         self.access.secrets.clear();
         // An old state must not open the cluster again.
         self.access.is_permissive = false;
         self.access.version += 1;
     }
 
-    /// Removes members that were removed after the last change in this state. A store has heard of that in `list`.
+    /// Repeats the removals of members that are newer than this state, according to the access list that a
+    /// store reports.
     pub(crate) fn recover_removals(&mut self, list: &AccessList) {
         if list.version <= self.access.version {
             return;

@@ -38,8 +38,8 @@ impl Access {
         self.key_of(who) == Some(*key) || earlier == Some(key)
     }
 
-    /// A member was admitted: its key is new, and its certificate is of the latest authority. Masters sign for
-    /// themselves.
+    /// Marks a newly admitted member as renewed: its key is new, and its certificate is from the latest
+    /// authority. Masters sign for themselves.
     pub(super) fn remember_new(&mut self, rules: Rules, who: Principal) {
         if self.knows_renewed() && rules.has(Feature::LimitedClients) {
             self.renewed.insert(who, ());

@@ -1,7 +1,7 @@
 //! S3 keys, and the gateways that get their secrets.
 //!
 //! An S3 key has a number and a name like a client, but is no member: it has no public key. So it cannot
-//! connect, stores do not hear of it, and a rotation of the authority does not wait for it.
+//! connect, stores do not know it, and a rotation of the authority does not wait for it.
 
 use super::{Access, refuse};
 use crate::{Answer, Metadata, require_rules};
@@ -16,15 +16,14 @@ use std::ops::Bound;
 /// A client with a shared secret.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct S3KeyRecord {
-    /// Its name, which no other client has.
+    /// Unique among clients and S3 keys.
     pub name: String,
     /// The access key ID, which is unique.
     pub id: String,
-    /// The secret access key.
     pub secret: Secret,
-    /// What it may do. It never administers.
+    /// `admin` is always false.
     pub rights: Rights,
-    /// Log time from which it may do nothing any more.
+    /// Log time at which the key expires.
     pub until_ns: Option<u64>,
 }
 
@@ -57,7 +56,7 @@ impl Metadata {
     /// What an S3 key may do, at the time of the last log entry.
     ///
     /// # Errors
-    /// `CredentialRemoved`: it was removed, its time is over, or this number is not that of an S3 key.
+    /// `CredentialRemoved`: the key was removed or has expired, or this number is not that of an S3 key.
     pub fn limits_of_s3_key(&self, key: ClientNumber) -> Answer<Rights> {
         match self.access.s3_keys.get(&key) {
             Some(known) if !known.is_over(self.clock_ns) => Ok(known.rights),

@@ -9,17 +9,18 @@ use common::{ClientId, Code, Feature, RequestId};
 use imbl::OrdMap;
 use std::sync::Arc;
 
-/// The `lowest` of a client that has given up changes before the masters knew it. It continues under a new id.
+/// Value of `ClientAnswers::lowest` for a client that abandoned its requests before the masters saw any of
+/// them. The client continues under a new id.
 const FENCED: u64 = u64::MAX;
 
-/// What is remembered of a client.
+/// The replies that are kept for a client, to answer its retries.
 #[derive(Clone, Debug, Encode, Decode)]
 pub(crate) struct ClientAnswers {
     /// Requests below this number were answered, and the answers are forgotten.
     lowest: u64,
     /// Answers from `lowest` on, by number.
     answers: Vec<(u64, Arc<MasterReply>)>,
-    /// Log time of its last request.
+    /// Log time of the client's last request.
     pub(crate) seen_ns: u64,
 }
 
@@ -89,7 +90,8 @@ impl Metadata {
                 return MasterReply::refused(Code::ClientEnded, request);
             }
             None => {
-                // Otherwise a late copy of its first change would pass as that of a new client.
+                // Fence the id, or a delayed duplicate of the client's first change would pass as a request
+                // of a new client.
                 let is_fence = matches!(mutation, Mutation::DeleteObjects(all) if all.deletions.is_empty());
                 if is_fence && self.rules.has(Feature::Objects) {
                     let fenced = ClientAnswers { lowest: FENCED, answers: vec![], seen_ns: self.clock_ns };
@@ -109,7 +111,7 @@ impl Metadata {
             return MasterReply::refused(Code::OutsideWindow, request);
         }
         if let Some(conflict) = self.mutation_conflict(Asker::Client(request.client), mutation) {
-            // It is not remembered: the client repeats the request, and gets another answer.
+            // This refusal is not remembered, so that a retry can succeed once the delegation is returned.
             return MasterReply::refused(Code::Delegated, conflict.directory);
         }
         if *mutation == Mutation::EndClient {
@@ -117,7 +119,7 @@ impl Metadata {
             return MasterReply::Done;
         }
         let reply = match (self.check_condition(entry, whole), by) {
-            // This is remembered, too. So no other copy of the request is carried out, whatever clock the next
+            // This refusal is remembered, so no duplicate of the request is applied, whatever clock the next
             // leader has.
             (Err(refusal), _) => MasterReply::refused(refusal.code, refusal.about),
             (Ok(()), Some(by)) => self.mutate_within(entry, mutation, by),

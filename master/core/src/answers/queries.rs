@@ -9,12 +9,12 @@ use common::wire::objects::ObjectReply;
 use common::{ChunkHandle, Code, Refusal};
 
 impl Metadata {
-    /// Answers a request that only reads the state. `by` is the client if it is limited to a directory: this
-    /// judges the request and reads the answer from the same state, so that no change comes between.
+    /// Answers a read-only request. `by` is set for a client that is limited to a directory; the check and
+    /// the read use the same state, so that no change comes between them.
     ///
     /// # Errors
-    /// The request is refused. With `Unexpected`, it changes something, or asks for what only the leading master
-    /// knows.
+    /// The request is refused. `Unexpected` means that it is a mutation, or needs data that only the leader
+    /// has.
     pub fn answer(&self, by: Option<&Limits>, mut request: MasterRequest) -> Answer<MasterReply> {
         let mut replaced = Replaced::default();
         if let Some(by) = by {

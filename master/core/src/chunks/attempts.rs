@@ -20,7 +20,7 @@ pub struct Repair {
     pub since_ns: u64,
 }
 
-/// What an image contains of them.
+/// The repairs and moves, as they are saved in a Raft snapshot.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AttemptTables {
     pub repairs: OrdMap<ChunkHandle, Repair>,
@@ -29,7 +29,6 @@ pub(crate) struct AttemptTables {
     pub next_attempt: u64,
 }
 
-/// All attempts and moves.
 #[derive(Clone, Debug)]
 pub(crate) struct RepairAttempts {
     tables: AttemptTables,
@@ -70,7 +69,7 @@ impl RepairAttempts {
         self.end_move(handle);
     }
 
-    /// Ends all, and skips this many numbers of attempts.
+    /// Cancels all repairs and moves after a recovery, and skips `skipped` attempt numbers.
     pub fn begin_generation(&mut self, skipped: u64) {
         self.tables =
             AttemptTables { next_attempt: self.tables.next_attempt + skipped, ..Default::default() };

@@ -1,28 +1,27 @@
-//! The stores of a chunk. They have replicas or strips, and whoever uses them has to know which.
+//! The stores of a chunk, as a type that makes callers distinguish replicas from erasure-coded strips.
 
 use common::{ErasureCode, StoreId};
 
 /// The stores of a chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Holders<'a> {
-    /// Each has the whole chunk.
+    /// Each store has the whole chunk.
     Replicas {
         /// In chain order.
         stores: &'a [StoreId],
         /// The configured number of replicas.
         want: usize,
     },
-    /// Each has one strip. The list is never shortened or reordered.
+    /// Each store has one strip. The list is never shortened or reordered.
     Strips {
-        /// By the position of their strips.
+        /// Indexed by strip position.
         stores: &'a [StoreId],
-        /// The code.
         code: ErasureCode,
     },
 }
 
 impl<'a> Holders<'a> {
-    /// The stores, whatever they have.
+    /// The stores, whether they have replicas or strips.
     pub fn stores(self) -> &'a [StoreId] {
         let (Holders::Replicas { stores, .. } | Holders::Strips { stores, .. }) = self;
         stores
@@ -48,7 +47,7 @@ impl<'a> Holders<'a> {
         }
     }
 
-    /// What `live` should be.
+    /// The value of `live` for a fully redundant chunk.
     pub fn want(self) -> usize {
         match self {
             Holders::Replicas { want, .. } => want,

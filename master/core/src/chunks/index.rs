@@ -17,11 +17,10 @@ const RUN_MAX: usize = 256;
 /// `Chunk::set` and `Chunk::want`, which name the stores of a chunk together (`Chunks::holders_of`).
 pub(crate) type SetAndWant = (u32, u8);
 
-/// A run: the chunks of which it is, and the handle from which its offsets count. Its chunks come before the
-/// next run of the same set.
+/// The key of a run of handles: replica set, wanted replicas, and the base handle of its offsets. Runs of one
+/// set do not overlap.
 type RunKey = (u32, u8, u64);
 
-/// The index of all chunks.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ChunkIndex {
     counts: OrdMap<SetAndWant, u64>,
@@ -61,7 +60,7 @@ impl ChunkIndex {
         index
     }
 
-    /// Takes note of a chunk that was created, changed or deleted.
+    /// Updates the index for a chunk that was created, changed or deleted.
     pub fn replace(&mut self, handle: ChunkHandle, before: Option<&Chunk>, now: Option<&Chunk>) {
         let (before, now) = (before.map(key_of), now.map(key_of));
         if before == now {

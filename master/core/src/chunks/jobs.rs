@@ -11,7 +11,6 @@ pub enum Job {
     Building {
         /// The epoch in which the job began.
         epoch: Epoch,
-        /// What it does.
         plan: JobPlan,
         /// A bit for each of the plan's targets that has reported.
         built: u16,
@@ -19,7 +18,8 @@ pub enum Job {
     /// The chunk has replicas again, but they may not have recorded that. A recovery of the masters would not count them, so
     /// the strips stay as old copies until the primary has taken over.
     Settling {
-        /// The label of these strips, if they are known to have all that was acknowledged before that takeover.
+        /// The label of the old strips, if they are known to contain all writes acknowledged before the
+        /// takeover.
         label: Option<Epoch>,
     },
 }
@@ -35,17 +35,16 @@ impl Job {
 }
 
 impl Metadata {
-    /// The jobs in progress, by chunk.
     pub fn jobs(&self) -> &imbl::OrdMap<ChunkHandle, Job> {
         &self.jobs
     }
 
-    /// Ends a job that is still building, and has all that it may have built deleted.
+    /// Cancels a job that is still building, and orders the deletion of its output.
     pub(crate) fn abandon_job(&mut self, handle: ChunkHandle) {
         let Some(Job::Building { epoch, plan, .. }) = self.jobs.get(&handle).cloned() else { return };
         self.jobs.remove(&handle);
         for (store, built) in plan.targets(handle) {
-            // A strip that is built again on its own store is needed in any case.
+            // A strip that was being rebuilt in place is still in use, and must not be deleted.
             if !self.chunks.copies(handle).contains(&(store, built)) && !self.is_declared_lost(store) {
                 self.removals.order_deletion(store, built, epoch.next());
             }

@@ -18,7 +18,6 @@ const RECENT_FACTOR_MAX: u64 = 4;
 /// Requirements for the stores of a chunk.
 #[derive(Clone, Debug)]
 pub struct PlacementRequest<'a> {
-    /// Number of replicas.
     pub replicas: usize,
     /// Bytes that the chunk may grow to.
     pub chunk_bytes: u64,
@@ -33,7 +32,6 @@ pub struct PlacementRequest<'a> {
 /// Compares candidates. The order of the fields is the policy, and the lowest score wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Score {
-    /// The store is suspected.
     suspected: bool,
     /// The store, or one that is already chosen, would share chunks with more than `SCATTER_WIDTH` others.
     widens_scatter: bool,
@@ -53,7 +51,7 @@ struct Score {
 /// How much of a store's space a new chunk may count on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Room {
-    /// What is left beside the reserve for chunks that grow (`has_space`).
+    /// Only the space outside the reserve for growing chunks (`has_space`).
     Ordinary,
     /// The reserve, too, as long as the whole chunk fits.
     Reserve,
@@ -65,7 +63,7 @@ pub fn place(state: &Metadata, wish: &PlacementRequest) -> Vec<StoreId> {
     place_within(state, wish, Room::Ordinary)
 }
 
-/// The same with this much room.
+/// Like `place`, but the caller decides whether the stores' reserves may be used.
 pub(crate) fn place_within(state: &Metadata, wish: &PlacementRequest, room: Room) -> Vec<StoreId> {
     let stores = |is_drained: bool| {
         let all = state.all_stores().filter(move |(id, _)| state.stores.is_drained(*id) == is_drained);

@@ -7,7 +7,7 @@ use common::{ChunkHandle, Code, Epoch, Mutant, SessionId, StoreId};
 use imbl::OrdMap;
 use std::ops::RangeInclusive;
 
-/// What an image contains of them.
+/// The pending removals, as they are saved in a Raft snapshot.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RemovalTables {
     /// Replicas that were removed from a chunk while their store had this lease, under which it might still
@@ -74,7 +74,7 @@ impl Removals {
         }
     }
 
-    /// A store has carried out instructions.
+    /// Records that a store has carried out these removals and deletions.
     pub(crate) fn confirm(
         &mut self,
         stores: &Stores,
@@ -94,7 +94,8 @@ impl Removals {
         Ok(StoreReply::Done)
     }
 
-    /// The lease under which `id` might still have served chunks that it was removed from has ended.
+    /// Treats all removals from a store as confirmed, because the lease under which it could serve those
+    /// chunks has ended.
     pub(crate) fn settle(&mut self, id: StoreId) {
         let handles: Vec<_> = self.tables.unconfirmed.range(of_store(id)).map(|(key, _)| key.1).collect();
         handles.into_iter().for_each(|handle| self.settle_one(id, handle));
@@ -149,7 +150,7 @@ impl Removals {
         self.tables.old_copies.range(of_chunk(handle)).map(|((_, store), ())| *store).collect()
     }
 
-    /// The same together with old strips, each with its handle.
+    /// The old copies and old strips of a chunk, each as store and handle.
     pub(crate) fn old_copies_and_strips(&self, handle: ChunkHandle) -> Vec<(StoreId, ChunkHandle)> {
         with_strips_of(&self.tables.old_copies, handle).map(|((copy, store), ())| (*store, *copy)).collect()
     }
@@ -164,7 +165,6 @@ impl Removals {
 }
 
 impl Metadata {
-    /// The replicas that have left their chunks.
     pub fn removals(&self) -> &Removals {
         &self.removals
     }

@@ -26,7 +26,7 @@ pub struct Chunk {
     pub set: u32,
     /// The replica that orders the writes.
     pub primary: StoreId,
-    /// The configured number of replicas, or the number of its code, which is higher.
+    /// The configured number of replicas. Higher values stand for an erasure code (`Chunk::code`).
     pub want: u8,
     /// Whether the length is final.
     pub sealed: bool,
@@ -42,21 +42,22 @@ impl Chunk {
 /// What the masters know of a coded chunk besides `Chunk`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Coding {
-    /// The label of its strips. A store can have a strip of another conversion.
+    /// The epoch with which the strips are labelled, to distinguish them from strips of another conversion.
     pub label: Epoch,
-    /// The length in that label, in bytes.
+    /// The chunk's length in bytes when it was coded.
     pub length: u32,
-    /// The configured number of replicas, for the way back.
+    /// The configured number of replicas, for a conversion back to replicas.
     pub replicas: u8,
 }
 
-/// What an image contains of the chunks.
+/// The chunk tables, as they are saved in a Raft snapshot.
 #[derive(Clone, Debug)]
 pub(crate) struct ChunkTables {
     pub chunks: Packed<ChunkHandle, Chunk>,
     /// Replica sets by number, so that a chunk refers to its replicas with 4 bytes.
     pub sets: OrdMap<u32, Vec<StoreId>>,
-    /// The same for the stores of strips, which have numbers of their own, and do not count as partners.
+    /// The store lists of coded chunks. They are numbered apart from `sets`, and do not count towards the
+    /// scatter width.
     pub strip_sets: OrdMap<u32, Vec<StoreId>>,
     pub codings: Packed<ChunkHandle, Coding>,
     pub next_chunk: u64,
@@ -100,7 +101,6 @@ fn count(totals: &mut CodedTotals, code: ErasureCode, coding: Coding, change: fn
     totals.replicated_bytes = change(totals.replicated_bytes, bytes * u64::from(coding.replicas));
 }
 
-/// All chunks.
 #[derive(Clone, Debug)]
 pub(crate) struct Chunks {
     tables: ChunkTables,
@@ -112,7 +112,6 @@ pub(crate) struct Chunks {
     partners: OrdMap<(StoreId, StoreId), ()>,
 }
 
-/// Anybody may read the chunks.
 impl std::ops::Deref for Chunks {
     type Target = Packed<ChunkHandle, Chunk>;
 
@@ -156,12 +155,11 @@ impl Chunks {
         self.from(ChunkHandle(handle.0.saturating_add(1)))
     }
 
-    /// The stores of a chunk.
     pub fn holders(&self, chunk: &Chunk) -> Holders<'_> {
         self.holders_of((chunk.set, chunk.want))
     }
 
-    /// The same for all chunks with one key of the index.
+    /// The stores of all chunks with this index key.
     pub fn holders_of(&self, (set, want): SetAndWant) -> Holders<'_> {
         match ErasureCode::from_number(want) {
             Some(code) => Holders::Strips { stores: &self.tables.strip_sets[&set], code },

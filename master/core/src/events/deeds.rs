@@ -1,4 +1,4 @@
-//! The words for requests that change settings or destroy history. They contain no secrets.
+//! The texts of audit events, for requests that change settings or destroy history. They contain no secrets.
 
 use crate::{Metadata, Need, ROOT, describe, paths_of_directories};
 use common::units::{format_age, format_bytes, printable};
@@ -21,13 +21,13 @@ const REMOVE: Verb = ["removed", "remove"];
 const REPLACE: Verb = ["replaced", "replace"];
 const SET: Verb = ["set", "set"];
 
-/// What a caller does with a request.
+/// An administrative action, as the event log describes it.
 #[derive(Clone, Debug)]
 pub struct Deed {
     kind: EventKind,
     code: &'static str,
     object: String,
-    /// The sentence without its subject.
+    /// `verb` and `rest` form the event's sentence, without its subject.
     verb: Verb,
     rest: String,
     path: Option<Vec<u8>>,
@@ -38,13 +38,13 @@ fn deed(code: &'static str, object: impl Display, verb: Verb, rest: impl Display
     Deed { kind: EventKind::Change, code, object, verb, rest, path: None }
 }
 
-/// A path as text. It always begins like one, so that `cairn admin diag` finds it in a log.
+/// Formats a path with a leading `/` or `@`, so that `cairn admin diag` recognizes it in a log.
 fn shown(path: &[u8]) -> String {
     let slash = if path.starts_with(b"/") || path.starts_with(b"@") { "" } else { "/" };
     format!("{slash}{}", printable(path))
 }
 
-/// A setting of a directory, which has this value now, or none.
+/// Describes a change to a directory's setting. A `value` of `None` removes the setting.
 fn setting(code: &'static str, name: &str, path: &[u8], value: Option<String>) -> Deed {
     let directory = shown(path);
     let deed = match value {
@@ -54,7 +54,7 @@ fn setting(code: &'static str, name: &str, path: &[u8], value: Option<String>) -
     Deed { path: Some(path.into()), ..deed }
 }
 
-/// The maintenance of a master or chunkserver, which ends with 0 milliseconds.
+/// Describes the start of a server's maintenance, or its end if `ms` is 0.
 fn maintenance(who: Principal, ms: u64) -> Deed {
     match ms {
         0 => deed("MAINTENANCE", who, END, format!("the maintenance of {who}")),
@@ -67,7 +67,7 @@ fn listed<const N: usize>(parts: [Option<String>; N]) -> Option<String> {
 }
 
 impl Deed {
-    /// The deed of a request, if it is an event. `state` is the one before the request is carried out.
+    /// Describes a request, if it is to be recorded as an event. `state` is the state before the request.
     pub fn of(state: &Metadata, request: &MasterRequest) -> Option<Deed> {
         let described = describe(request);
         let is_member = matches!(request, MasterRequest::Access(AccessRequest::Join { applicant, .. })
@@ -95,22 +95,22 @@ impl Deed {
         Some(if is_about_access { Deed { kind: EventKind::Access, ..deed } } else { deed })
     }
 
-    /// The path that it concerns.
     pub fn path(&self) -> Option<Vec<u8>> {
         self.path.clone()
     }
 
-    /// The note that it was done. It has no actor yet.
+    /// The event for the completed action. The caller fills in the actor.
     pub fn done(&self) -> Note {
         Note::new(self.kind, self.code, &self.object, &format!("{} {}", self.verb[0], self.rest))
     }
 
-    /// The note that it is about to be done. It has no actor yet.
+    /// The event for an action that is requested, but not done yet. The caller fills in the actor.
     pub fn asked(&self) -> Note {
         Note::new(self.kind, self.code, &self.object, &format!("asked to {} {}", self.verb[1], self.rest))
     }
 
-    /// The note that a caller had no right to do this, or to send a request that is no event otherwise.
+    /// The event for a request that was refused for lack of rights. Without an action, the text gives only
+    /// the reason.
     pub fn refused(deed: Option<&Deed>, why: &Refusal) -> Note {
         let text = match deed {
             Some(Deed { verb, rest, .. }) => format!("was not allowed to {} {rest}", verb[1]),
@@ -249,7 +249,7 @@ fn of_access(state: &Metadata, request: &AccessRequest) -> Option<Deed> {
     })
 }
 
-/// The words for the directory to which a member is limited.
+/// The phrase " in PATH" for a member that is limited to a directory, or an empty string.
 fn within(state: &Metadata, root: FileId) -> String {
     if root == ROOT {
         return String::new();

@@ -14,7 +14,6 @@ pub(crate) const MAGIC: &[u8; 8] = b"CRNBACK1";
 /// Says which state a backup contains.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Description {
-    /// The cluster.
     pub cluster: ClusterId,
     /// When the backup was taken, nanoseconds since 1970.
     pub wall_ns: i64,
@@ -133,7 +132,6 @@ fn begin<'a, 'b>(read: &'a mut Read<'b>) -> Result<(Description, Records<'a, 'b>
     Ok((description, records))
 }
 
-/// Reads a backup.
 pub fn decode(read: &mut Read) -> Result<(Description, Metadata), Invalid> {
     let (description, mut records) = begin(read)?;
     let state = Metadata::decode(&mut records);

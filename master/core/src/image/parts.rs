@@ -6,11 +6,11 @@ use common::Code;
 use common::wire::frame::Kind;
 use common::wire::{encoded_len, from_slice, to_vec};
 
-/// Most bytes of an encoded part. The rest of the message is for the length of the part.
+/// Maximum size of an encoded part. The rest of a Raft message is reserved for the part's length.
 pub const PART_BYTES_MAX: usize = Kind::Raft.payload_bytes_max() - 64;
-/// Most rows of a part.
+/// Maximum number of rows in a part.
 const PART_ROWS: usize = 64;
-/// Most bytes of the rows of a part that has several, and of a fragment.
+/// Maximum size of a fragment, and of the rows of a part with more than one row.
 const PART_BYTES: usize = 1024 * 1024;
 
 pub(super) fn parts<'a, K: Encode, V: Encode + Clone + 'a, E>(
@@ -39,7 +39,7 @@ pub(super) fn owned_parts<R: Encode, E>(
     if list.is_empty() { Ok(()) } else { out(part(list)) }
 }
 
-/// An encoded part as parts of at most `PART_BYTES_MAX` bytes: itself, or its fragments. Earlier builds have saved
+/// Splits an encoded part into fragments if it exceeds `PART_BYTES_MAX`. Earlier builds have saved
 /// parts of any length.
 pub fn bounded_parts(part: Vec<u8>) -> impl Iterator<Item = Vec<u8>> {
     let (whole, long) = if part.len() <= PART_BYTES_MAX { (Some(part), vec![]) } else { (None, part) };

@@ -1,6 +1,6 @@
 //! Recovery from the state of one master when the others are lost for good. That state may lack the latest
 //! changes, or even those of several days. The stores know better which of them hold a chunk: each has
-//! recorded the latest configuration that it has heard of, and nothing is acknowledged in a configuration
+//! recorded the latest configuration that it has received, and nothing is acknowledged in a configuration
 //! before its replicas have recorded it.
 //!
 //! Files that were restored from the trash since are in it again. If a chunk of a snapshot was written to since, the
@@ -23,8 +23,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The directory for chunks that no file refers to. They belong to the files that were created last.
 pub const FOUND: &str = "/lost+found";
-/// Upper bounds for the numbers that were assigned after the last change that this master has heard of. New
-/// numbers start above them. Numbers of files and of snapshots have fewer bits to spare.
+/// Upper bounds on how many ids the lost masters assigned after the recovered state. New ids skip that many.
+/// Ids of files and snapshots have fewer bits to spare.
 const NUMBERED_SINCE: u64 = 1 << 32;
 const FILES_SINCE: u64 = 1 << 30;
 const SNAPSHOTS_SINCE: u64 = 1 << 10;
@@ -33,24 +33,23 @@ const MEMBERS_SINCE: u32 = 1 << 16;
 /// All copies of one chunk.
 #[derive(Clone, Debug, Default)]
 struct Copies {
-    /// The latest configuration that one of its replicas has heard of.
+    /// The latest configuration that any replica has recorded.
     config: Option<ChunkConfig>,
     length: u64,
-    /// The stores with a copy, and whether each was a replica when it last heard of the chunk.
+    /// The stores with a copy, and whether each still considers itself a replica.
     at: BTreeMap<StoreId, bool>,
     strips: SurveyedStrips,
 }
 
 impl Copies {
-    /// The stores whose copies contain everything that was acknowledged until the latest configuration that
-    /// one of them has heard of.
+    /// The stores whose copies contain all writes acknowledged up to the latest reported configuration.
     fn members(&self) -> Vec<StoreId> {
         let members = self.config.iter().flat_map(|config| &config.members);
         members.filter(|member| self.at.get(member) == Some(&true)).copied().collect()
     }
 
-    /// The same if the masters know a configuration with these replicas. If it is later than all that the
-    /// stores have heard of, others may lack what was acknowledged in it.
+    /// Like `members`, given that the masters know the replicas `known` in `epoch`. If that epoch is later
+    /// than any reported one, other stores are left out: they may lack writes acknowledged in it.
     fn members_since(&self, epoch: Epoch, known: &[StoreId]) -> Vec<StoreId> {
         let mut members = self.members();
         let is_older = self.config.as_ref().is_some_and(|config| config.epoch < epoch);
@@ -63,7 +62,7 @@ impl Copies {
         members
     }
 
-    /// Enough strips to read the chunk, unless its replicas are later.
+    /// Enough strips to read the chunk, unless its replicas are newer than the strips.
     fn latest_strips(&self) -> Option<Readable> {
         self.strips.readable().filter(|strips| self.members().is_empty() || self.epoch() < Some(strips.label))
     }
@@ -79,7 +78,7 @@ impl Copies {
     }
 }
 
-/// What decides whether outdated data is suspected, and whether it is used.
+/// The inputs for deciding whether surviving data may be outdated, and whether to use it anyway.
 #[derive(Clone, Copy, Debug)]
 struct Losses {
     /// The number of lost stores, also those that are newer than the recovered state.
@@ -94,27 +93,27 @@ impl Losses {
     }
 }
 
-/// `wished` if it is a replica, otherwise the first replica.
+/// The preferred store if it is a replica, otherwise the first replica.
 fn one_of(members: &[StoreId], wished: StoreId) -> StoreId {
     if members.contains(&wished) { wished } else { members[0] }
 }
 
-/// What all stores hold.
+/// The chunks, strips and access lists that the stores report for a recovery.
 #[derive(Clone, Debug, Default)]
 pub struct Survey {
-    /// The latest list of callers that each chunkserver has received.
+    /// The latest access list that each chunkserver has received.
     access: BTreeMap<Option<ServerId>, AccessList>,
     stores: BTreeMap<StoreId, (Register, Option<(ServerId, PublicKey)>)>,
     chunks: BTreeMap<ChunkHandle, Copies>,
     accepts_outdated: bool,
-    /// The latest generation of the masters that a store with strips has heard of.
+    /// The latest generation of the masters that a store with strips has recorded.
     generation: u16,
-    /// The stores that such a store has heard of, and that are newer than the recovered state.
+    /// Stores that are newer than the recovered state, according to the stores with strips.
     newer: BTreeSet<StoreId>,
 }
 
 impl Survey {
-    /// If all current copies of a chunk are lost, an outdated one takes their place.
+    /// Allows an outdated copy to replace a chunk whose current copies are all lost.
     pub fn accept_outdated(&mut self) {
         self.accepts_outdated = true;
     }
@@ -124,7 +123,7 @@ impl Survey {
         self.stores.insert(id, (register, by));
     }
 
-    /// Adds a list of callers, which the chunkserver `by` has received from the masters.
+    /// Adds the access list that the chunkserver `by` last received from the masters.
     pub fn add_access(&mut self, by: Option<ServerId>, list: AccessList) {
         let known = self.access.entry(by).or_default();
         if list.version > known.version {
@@ -132,8 +131,8 @@ impl Survey {
         }
     }
 
-    /// The latest list of callers. A chunkserver that was removed could report any, so its list does not count if most
-    /// of the others name it as removed.
+    /// The latest access list. A removed chunkserver could forge one, so its list is ignored if most other
+    /// chunkservers list it as removed.
     fn latest_access(&self) -> AccessList {
         let is_removed = |by: &Option<ServerId>| {
             let Some(server) = by else { return false };
@@ -147,7 +146,6 @@ impl Survey {
         counted.max_by_key(|list| list.version).cloned().unwrap_or_default()
     }
 
-    /// Adds a copy on a store.
     pub fn add_copy(&mut self, by: StoreId, copy: ReportedChunk) {
         let copies = self.chunks.entry(copy.config.handle).or_default();
         copies.at.insert(by, !copy.removed);
@@ -155,7 +153,8 @@ impl Survey {
             return;
         }
         copies.length = copies.length.max(copy.length);
-        // Within an epoch, only some replicas may have heard of a truncation.
+        // Within an epoch, a truncation may have reached only some replicas, so the shorter length is the
+        // newer one.
         let age = |config: &ChunkConfig| (config.epoch, config.sealed.map(Reverse));
         if copies.config.as_ref().is_none_or(|known| age(known) < age(&copy.config)) {
             copies.config = Some(copy.config);
@@ -168,12 +167,11 @@ impl Survey {
         self.newer.extend(cluster.stores.into_iter().filter(|id| id.0 >= state.stores.tables().next_store));
     }
 
-    /// Adds a strip on a store.
     pub fn add_strip(&mut self, by: StoreId, strip: ReportedStrip) {
         self.chunks.entry(strip.strip.chunk()).or_default().strips.add(by, strip);
     }
 
-    /// Adds that the masters have removed a strip from its store, which still has it.
+    /// Records a strip that the masters had removed from its store, but that the store still has.
     pub fn add_strip_removal(&mut self, by: StoreId, removal: ReplicaRemoval) {
         self.chunks.entry(removal.handle.chunk()).or_default().strips.add_removal(by, removal);
     }
@@ -188,20 +186,19 @@ impl Survey {
 /// A multipart upload that a recovery has ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FoundUpload {
-    /// The path that its object has if it was completed.
+    /// The path of the object, had the upload been completed.
     pub object: Vec<u8>,
-    /// The directory with its parts. It is in `FOUND`, unless that was impossible.
+    /// The directory with the upload's parts. It is in `FOUND`, unless the move failed.
     pub parts: Vec<u8>,
 }
 
-/// The result of a recovery.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovered {
-    /// Chunks that have other replicas than this master had heard of.
+    /// Chunks whose replicas differ from those in the recovered state.
     pub moved: u64,
     /// Chunks that no file referred to. Each is a file in `FOUND` now.
     pub found: u64,
-    /// Such chunks for which no file could be created. They stay on their stores.
+    /// Unreferenced chunks for which no file could be created. They stay on their stores.
     pub left: u64,
     /// Files that had no name yet, and have data. They are in `FOUND` now.
     pub unnamed: u64,
@@ -214,12 +211,13 @@ pub struct Recovered {
     /// Files with a chunk of which only outdated copies are left. They are used if the survey accepts them.
     /// Otherwise the files are in `missing`, too.
     pub outdated: Vec<Vec<u8>>,
-    /// Chunks with a single copy, which was current when this master last heard of the chunk, or with strips that may
-    /// have been replaced. Stores that are lost may have had later changes.
+    /// Chunks that may have had later writes on lost stores: those with a single copy, which the recovered
+    /// state considers current, or with strips that may have been replaced.
     pub uncertain: u64,
-    /// Files whose last chunk was sealed since. They may have had more chunks, which are in `FOUND` then.
+    /// Files whose last chunk was sealed after the recovered state. They may have had more chunks, which are in `FOUND` then.
     pub maybe_longer: Vec<Vec<u8>>,
-    /// Files with a chunk that was truncated since. Its stores may have dropped the removed data.
+    /// Files with a chunk that was truncated after the recovered state. Its stores may have discarded the
+    /// truncated data.
     pub truncated: Vec<Vec<u8>>,
 }
 
@@ -232,7 +230,7 @@ impl Metadata {
         let access = survey.latest_access();
         let Survey { access: _, stores, mut chunks, accepts_outdated, generation, newer } = survey;
         let unknown = newer.iter().filter(|id| !stores.contains_key(id)).count();
-        // Chunkservers that were admitted after the last change that this master has heard of.
+        // Add the chunkservers that were admitted after the recovered state.
         let by = stores.values().filter_map(|(_, by)| *by);
         let next = self.stores.next_server();
         for (server, key) in by.filter(|(server, _)| *server >= next).collect::<BTreeSet<_>>() {
@@ -240,7 +238,7 @@ impl Metadata {
         }
         self.recover_removals(&access);
         self.access.version = self.access.version.max(access.version);
-        // The state may be older than the last recovery, which the stores have heard of.
+        // The state may predate an earlier recovery, whose generation the stores have recorded.
         let configs = chunks.values().filter_map(|copies| copies.config.as_ref());
         let last =
             configs.map(|config| config.epoch.generation()).fold(generation.max(self.generation), u16::max);
@@ -272,7 +270,8 @@ impl Metadata {
                 unnamed.insert(file);
             }
         }
-        // They may have got their names since. Without one, they would be deleted within an hour.
+        // Unfinished puts may have been published after the recovered state. Without a name, they would be
+        // deleted within an hour.
         done.unnamed =
             unnamed.into_iter().filter(|file| self.name_file(*file, wall_ns).is_ok()).count() as u64;
         done.purged = self.purge_freed_files(&freed, wall_ns);
@@ -308,14 +307,14 @@ impl Metadata {
 
     /// Continues with numbers that were never assigned, and ends everything that was in progress.
     fn begin_generation(&mut self, generation: u16, last_chunk: u64) {
-        // Each generation that this state has not heard of has assigned numbers of its own.
+        // Each generation since this state has assigned ids of its own.
         let begun = u64::from(generation - self.generation);
         self.generation = generation;
         self.chunks.skip_handles(last_chunk, begun * NUMBERED_SINCE);
         self.next_file += begun * FILES_SINCE;
         let mut members = 0;
         if self.access.is_founded() {
-            // No certificate that was issued since may be valid for another member.
+            // Skip member numbers, so that no certificate from the lost masters is valid for another member.
             members = begun as u32 * MEMBERS_SINCE;
             self.access.version += begun * NUMBERED_SINCE;
             self.access.next_client = self.access.next_client.saturating_add(members);
@@ -330,8 +329,8 @@ impl Metadata {
         for holder in self.locks.holders().collect::<Vec<_>>() {
             self.locks.end(holder);
         }
-        // Their holders may have more or fewer directories by now, and go on with them until they hear that
-        // they ended.
+        // End all directory delegations: the holders may have other directories by now, and use them until
+        // they learn of the end.
         if !Mutant::DelegationsRecovered.on() {
             for holder in self.delegation_holders().collect::<Vec<_>>() {
                 self.delegations.end(holder);
@@ -341,7 +340,7 @@ impl Metadata {
         self.trash.renew(self.clock_ns);
     }
 
-    /// A chunk continues with the replicas or strips that the stores report.
+    /// Gives a chunk the replicas or strips that the stores report.
     fn recover_chunk(&mut self, handle: ChunkHandle, copies: &Copies, losses: Losses, done: &mut Recovered) {
         let accepts_outdated = losses.accepts_outdated;
         let mut chunk = self.chunks[&handle].clone();
@@ -354,7 +353,7 @@ impl Metadata {
             copies.strips.are_current(strips.label, copies.epoch(), self, handle)
                 && !(may_hide_writes && copies.strips.were_given_up(strips.label, self, handle))
         });
-        // Among outdated data, the latest counts.
+        // If both strips and replicas are outdated, the newer ones win.
         let strips = readable.filter(|strips| {
             are_current || copies.members().is_empty() || copies.epoch() < Some(strips.label)
         });
@@ -363,11 +362,12 @@ impl Metadata {
         }
         self.jobs.remove(&handle);
         if let Some(strips) = strips.filter(|_| are_current || accepts_outdated) {
-            // The lost stores may have had replicas that were written to: after a conversion that failed, or after a way back
-            // of whose end the stores of these strips have not heard.
+            // The lost stores may have had replicas with later writes: after a failed conversion, or after a
+            // conversion back to replicas whose completion the strips' stores missed.
             done.uncertain += u64::from(may_hide_writes);
             let (length, was_sealed) = (strips.length, chunk.sealed);
-            // Strips are also shorter than a chunk that ends with a hole, so the lengths stay.
+            // Only report the truncation, and keep the lengths: strips are also shorter if the chunk ends
+            // with a hole.
             let were_longer = self.chunks.coding(handle).map_or(chunk.length, |known| known.length.into());
             if was_sealed && u64::from(length) < were_longer.min(chunk.length) {
                 done.truncated.extend(self.tree.path_of(chunk.file));
@@ -394,7 +394,7 @@ impl Metadata {
             }
         }
         done.uncertain += u64::from(may_hide_writes && self.is_uncertain(copies, &members));
-        // From the second epoch on, stores do not create a chunk that they lack: this one exists.
+        // Skip the first epoch, in which a store that lacks the chunk would create it empty.
         chunk.epoch = Epoch::first(self.generation).next();
         if members.is_empty() {
             let (gone, here) = before.iter().copied().partition(|member| self.is_declared_lost(*member));
@@ -436,7 +436,7 @@ impl Metadata {
         self.sort_copies(handle, copies);
     }
 
-    /// Shortens a chunk as the lost masters did, since its stores drop the rest. If other chunks follow, a hole keeps them
+    /// Shortens a chunk as the lost masters did, since its stores discard the rest. If other chunks follow, a hole keeps them
     /// at their offsets.
     fn repeat_truncation(&mut self, handle: ChunkHandle, length: u64) {
         let file = self.chunks[&handle].file;
@@ -456,7 +456,7 @@ impl Metadata {
         self.tree.put_file(file, inode);
     }
 
-    /// All that stores have of a chunk becomes an old copy, unless the chunk continues with it.
+    /// Marks each reported copy or strip as an old copy, unless the recovered chunk uses it.
     fn sort_copies(&mut self, handle: ChunkHandle, copies: &Copies) {
         let (used, is_lost) = (self.chunks.copies(handle), self.is_lost(handle));
         for (store, copy) in copies.all(handle) {

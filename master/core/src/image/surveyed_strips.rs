@@ -1,9 +1,12 @@
-//! The strips that stores report in a recovery of the masters, and whether a chunk continues with them or with replicas.
+//! The strips that stores report in a recovery of the masters, and whether a chunk continues with strips or
+//! with replicas.
 //!
-//! A strip counts as soon as it is built, since its store may never have heard of the switch. What proves that it is
-//! outdated is a later epoch in which the chunk had replicas, or a later label: each was computed from replicas.
+//! A strip counts as soon as it is built, since its store may have missed the switch to strips. A strip is
+//! outdated if the chunk had replicas in a later epoch, or has strips with a later label, which were computed
+//! from such replicas.
 //!
-//! If these replicas are lost, the strips' own stores are the only witnesses: the switch to replicas has removed the strips.
+//! If these replicas are lost, the only evidence is on the strips' own stores: the switch to replicas has
+//! marked the strips as removed.
 
 use crate::chunks::table::Coding;
 use crate::{Chunk, Job, Metadata};
@@ -12,7 +15,6 @@ use common::wire::strips::ReportedStrip;
 use common::{ChunkHandle, Epoch, ErasureCode, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// All strips of one chunk, with their stores.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SurveyedStrips {
     strips: Vec<(StoreId, ReportedStrip)>,
@@ -46,7 +48,8 @@ impl SurveyedStrips {
         self.strips.iter().map(|(store, strip)| (*store, strip.strip))
     }
 
-    /// The latest label. All replicas had recorded its epoch, so one of an earlier epoch is outdated.
+    /// The latest label (epoch of coding) of any strip. All replicas had recorded that epoch, so a replica of
+    /// an earlier epoch is outdated.
     pub fn latest(&self) -> Option<Epoch> {
         self.strips.iter().map(|(_, strip)| strip.label).max()
     }
@@ -96,7 +99,8 @@ impl SurveyedStrips {
     ) -> bool {
         let chunk = &state.chunks[&handle];
         if state.chunks.coding(handle).is_some_and(|coding| coding.label == label) {
-            // The masters chose these strips after all that happened before their epoch.
+            // The masters used these strips in `chunk.epoch`, so only data from that epoch on can supersede
+            // them.
             return self.latest().is_some_and(|latest| latest == label || latest < chunk.epoch)
                 && replicas < Some(chunk.epoch);
         }
@@ -110,7 +114,7 @@ impl SurveyedStrips {
 }
 
 impl Readable {
-    /// Makes the strips those of a chunk, which is sealed by that. `chunk.want` is its number of replicas.
+    /// Stores `chunk` as a coded chunk with these strips. `chunk.want` is its configured number of replicas.
     pub fn adopt(self, state: &mut Metadata, handle: ChunkHandle, mut chunk: Chunk) {
         let Readable { code, label, length, stores } = self;
         chunk.epoch = Epoch::first(state.generation).next();

@@ -11,7 +11,7 @@ use common::wire::to_vec;
 use common::{ClusterId, LockRange, LockRanges};
 use std::convert::Infallible;
 
-/// So many rows of each kind are side by side.
+/// The number of adjacent rows of each kind.
 const ROWS: u64 = 64;
 
 fn encoded(state: &Metadata) -> Vec<Vec<u8>> {

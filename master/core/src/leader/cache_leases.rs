@@ -1,8 +1,10 @@
-//! The leading master's records of what mounts have in their caches. Before a change is written to the log, the mounts
-//! that cache what it concerns have to drop that. A mount that does not answer is waited for until its lease is over.
+//! The leader's record of which mounts cache which directories. Before a change is logged, other mounts must
+//! invalidate the cache entries that it affects. If a mount does not confirm that, the change waits until the
+//! mount's lease expires.
 //!
-//! This is not replicated: all leases are over before another master can lead (`CACHE_MS`). The leader answers a mount,
-//! registers what that may cache, and reads the state under one lock, or a change could come in between.
+//! The record is not replicated: all leases expire before another master can lead (`CACHE_MS`). The leader
+//! must read the state and register a mount's cache entries under one lock, or a change could come in
+//! between.
 
 mod changes;
 
@@ -17,31 +19,31 @@ use common::wire::cache::{
 use common::{ClientId, FileId, Mutant, Span, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Length of a lease.
 const LEASE: Span = Span::from_ms(CACHE_MS);
-/// With less of its lease left, a mount would be without a cache while its poll is open.
+/// A lease with less time left could expire while the mount's long poll is pending.
 const ENDS_SOON: Span = Span::from_ms(CACHE_POLL_MS + CACHE_ANSWER_MS);
-/// Others should not have to wait longer than this for a mount.
+/// If a mount takes longer than this to confirm an invalidation, the directory becomes hot.
 const SLOW: Span = Span::from_ms(50);
-/// A mount asks again for a lease after this time if nobody gets one at present.
+/// Retry delay for a mount that cannot get a lease at present.
 const PAUSE: Span = Span::from_ms(20);
 
-/// How much mounts may cache, and when they may not.
+/// Limits on how much mounts cache, and thresholds for hot directories and slow mounts.
 #[derive(Clone, Copy, Debug)]
 pub struct CacheBounds {
     /// Maximum number of pairs of a mount and a directory. Each takes about 50 bytes.
     pub pairs: usize,
     /// Maximum number of directories of a mount.
     pub directories: usize,
-    /// After this many drops within a second, a directory is hot.
+    /// After this many invalidations within a second, a directory is hot: mounts stop caching its files.
     pub hot_drops: u32,
-    /// How long it is, the first time. Each time after that takes twice as long, up to `hot_max`.
+    /// How long a directory stays hot the first time. The time doubles with each repeat, up to `hot_max`.
     pub hot: Span,
-    /// The longest time.
+    /// The longest time for which a directory stays hot.
     pub hot_max: Span,
-    /// After this many waits for a mount within `slow_within`, it gets no lease for that long.
+    /// A mount that makes changes wait for its lease to expire this often within `slow_within` is denied a
+    /// lease.
     pub slow_waits: usize,
-    /// This time.
+    /// The window for `slow_waits`, and the time for which a slow mount gets no lease.
     pub slow_within: Span,
 }
 
@@ -62,15 +64,14 @@ impl Default for CacheBounds {
 /// The mount that requests a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Author {
-    /// The mount.
     pub mount: ClientId,
-    /// Its lease when it sent the request. The mount itself drops what its change concerns.
+    /// The mount's lease when it sent the request. A mount invalidates its own cache for its own changes.
     pub lease: Option<CacheLease>,
-    /// The number that it gave the change.
+    /// The mount's own number for the change.
     pub number: u64,
 }
 
-/// The caches of all mounts.
+/// The cache leases of all mounts, and the changes that wait for invalidations.
 #[derive(Clone, Debug)]
 pub struct CacheLeases {
     term: u64,
@@ -82,17 +83,18 @@ pub struct CacheLeases {
     mounts: BTreeMap<ClientId, u64>,
     /// The leases of clients that are limited to a directory.
     limited: BTreeSet<(FileId, u64)>,
-    /// Which leases contain a directory.
+    /// Pairs of a directory and the number of a lease under which it is cached.
     cached: BTreeSet<(FileId, u64)>,
     changes: BTreeMap<u64, Change>,
-    /// The changes that concern a directory, other than by a path through it.
+    /// Pairs of a directory and the number of a pending change that modifies it.
     changing: BTreeSet<(FileId, u64)>,
-    /// Those whose paths lead through it. Near the root, that is nearly all of them.
+    /// Pairs of a directory and a pending change whose path only traverses it. Near the root, that is nearly
+    /// every change.
     passing: BTreeSet<(FileId, u64)>,
     hot: HotDirectories,
-    /// When others have waited for a mount.
+    /// For each mount, the times at which a change had to wait for its lease to expire.
     slow: BTreeMap<ClientId, Vec<Time>>,
-    /// The leases with drops that the caller has to deliver.
+    /// The leases with invalidations that the caller has yet to deliver.
     to_wake: BTreeSet<u64>,
     /// Whether all leases are to end, because this master offers its leadership to another one.
     hands_over: bool,
@@ -105,17 +107,18 @@ struct Lease {
     attempt: u64,
     /// The mount uses no cache after this time.
     until: Time,
-    /// The directories that it caches, and whether only what paths through them need.
+    /// The directories that the mount caches. The value is true if it caches only the entries needed to
+    /// resolve paths.
     directories: BTreeMap<FileId, bool>,
     /// The directory to which the client is limited.
     root: Option<FileId>,
-    /// Whether it must end, because something has left that directory.
+    /// Whether the lease may not be renewed, because something was moved out of `root`.
     has_to_end: bool,
-    /// The number of its last poll.
+    /// The number of the mount's last poll.
     polled: u64,
-    /// The number of the last drop.
+    /// The number of the last invalidation under this lease.
     dropped: u64,
-    /// What it has not dropped yet, and since when.
+    /// The invalidations that the mount has not confirmed, by number, with the time at which each was issued.
     owed: BTreeMap<u64, (CacheDrop, Time)>,
 }
 
@@ -162,7 +165,7 @@ impl CacheLeases {
         let number = match (request.lease, known) {
             (Some(id), Some((number, lease))) if lease.id == id && lease.until > now => number,
             (Some(_), _) => return no_lease(Span::default()),
-            // A late copy of an earlier request.
+            // A delayed duplicate of an earlier request.
             (None, Some((_, lease))) if lease.attempt > request.attempt => return no_lease(PAUSE),
             (None, Some((number, lease))) if lease.attempt == request.attempt && lease.until > now => number,
             (None, before) => {
@@ -191,9 +194,9 @@ impl CacheLeases {
         forget.iter_mut().for_each(|forget| forget.retain(may_see));
         for directory in request.directories.iter().take(CACHE_DIRECTORIES_MAX) {
             let id = self.leases[&number].id;
-            // A change that is under way has not asked this lease.
+            // A change that is already pending has sent no invalidation to this lease.
             let is_changing = self.is_changing(id, *directory, |_| true);
-            // Of a hot one, the mount can have more than it may.
+            // If the directory is hot, the mount may hold entries that it may no longer cache.
             let may = !is_changing
                 && may_see(directory)
                 && !self.hot.is_hot(*directory, now)
@@ -221,7 +224,7 @@ impl CacheLeases {
         number
     }
 
-    /// For how long a mount gets no lease.
+    /// How long a mount must wait before it can get a lease. Zero if it can get one now.
     fn refuses(&mut self, now: Time, mount: ClientId) -> Span {
         let CacheBounds { slow_waits, slow_within, .. } = self.bounds;
         self.slow.retain(|_, waits| waits.last().is_some_and(|at| now.since(*at) < slow_within));
@@ -232,7 +235,8 @@ impl CacheLeases {
         }
     }
 
-    /// Extends a lease, but not beyond the time for which others wait for a drop.
+    /// Extends a lease, but to at most one lease period after its oldest unconfirmed invalidation, so that
+    /// changes wait no longer than that.
     fn extend(&mut self, now: Time, acked: Time, number: u64) {
         if self.refuses(now, self.leases[&number].id.mount) > Span::default()
             || self.leases[&number].has_to_end
@@ -258,7 +262,7 @@ impl CacheLeases {
         }
     }
 
-    /// The number of a lease that is not over.
+    /// The number of the lease, if it is still valid. Removes the lease if it has expired.
     fn live(&mut self, now: Time, id: CacheLease) -> Option<u64> {
         let number = self.mounts.get(&id.mount).copied().filter(|number| self.leases[number].id == id)?;
         if self.leases[&number].until > now {
@@ -268,11 +272,12 @@ impl CacheLeases {
         None
     }
 
-    /// A mount tells what it has dropped and returned. Returns whether it has dropped anything that others may wait for.
+    /// Handles a poll, in which a mount confirms invalidations and returns directories. Returns whether
+    /// waiting changes may now be able to proceed.
     pub fn on_poll(&mut self, now: Time, poll: &CachePoll) -> bool {
         let Some(number) = self.live(now, poll.lease) else { return true };
         let lease = self.leases.get_mut(&number).expect("it is live");
-        // A late copy could return what the mount caches again.
+        // A delayed duplicate of a poll could return a directory that the mount caches again.
         if poll.number > lease.polled {
             lease.polled = poll.number;
             poll.returned.iter().for_each(|directory| self.unregister(*directory, number));
@@ -301,19 +306,20 @@ impl CacheLeases {
         self.cached.remove(&(directory, number));
     }
 
-    /// Others have waited for a mount since then, until its lease was over.
+    /// Records that a change has waited from `since` until the mount's lease expired.
     fn was_slow(&mut self, now: Time, since: Time, mount: ClientId, directory: FileId) {
         self.hot.add_drops(directory, now, u32::MAX);
         let waits = self.slow.entry(mount).or_default();
-        // Several drops can be one wait.
+        // Overlapping waits for several invalidations count once.
         if waits.last().is_none_or(|last| *last <= since) {
             waits.retain(|at| now.since(*at) < self.bounds.slow_within);
             waits.push(now);
         }
     }
 
-    /// The answer to a poll, if there is something to drop, if it saves a lease that is about to end, or if this is the last
-    /// chance to answer. `acked` as for `begin`.
+    /// The reply to a long poll, or `None` to keep it pending. A reply is due if there are invalidations, if
+    /// it renews a lease that is about to expire, or if the poll times out (`is_last`). `acked` is as for
+    /// `begin`.
     pub fn answer(
         &mut self,
         (arrived, now, acked): (Time, Time, Time),
@@ -341,19 +347,19 @@ impl CacheLeases {
         })
     }
 
-    /// Ends all leases, so that leadership can be offered to another master. Returns when to ask again, or `None` when
-    /// they are over.
+    /// Stops renewing leases, so that leadership can be transferred. Returns when the last lease expires, or
+    /// `None` once all have expired.
     pub fn hand_over(&mut self, now: Time) -> Option<Time> {
         self.hands_over = true;
         self.last_end(now).filter(|_| !Mutant::OfferWithCaches.on())
     }
 
-    /// This master stays the leader.
+    /// Cancels `hand_over`: leases are granted and renewed again.
     pub fn stay(&mut self) {
         self.hands_over = false;
     }
 
-    /// When the last lease ends, if there is any.
+    /// Removes expired leases, and returns when the last remaining one expires.
     fn last_end(&mut self, now: Time) -> Option<Time> {
         let over: Vec<u64> = self.leases.iter().filter(|(_, l)| l.until <= now).map(|(n, _)| *n).collect();
         over.into_iter().for_each(|number| self.end(number));
@@ -367,7 +373,7 @@ impl CacheLeases {
         self.bounds.directories.min(self.bounds.pairs / self.leases.len().max(1))
     }
 
-    /// Registers a directory, if there is a place for it.
+    /// Records that a directory is cached under a lease. Returns false if that would exceed the bounds.
     fn register(&mut self, now: Time, number: u64, directory: FileId, only_paths: bool) -> bool {
         let share = self.share();
         if self.cached.len() >= self.bounds.pairs {
@@ -386,14 +392,16 @@ impl CacheLeases {
         }
         if !only_paths {
             self.hot.on_registered(directory, number);
-            // The mount may have carried out such a drop before it asked again, and confirms it later.
+            // The mount may have applied a hot-directory invalidation before this request. Its late
+            // confirmation must not mark the directory as uncached.
             let owed = lease.owed.values_mut().filter(|(drop, _)| drop.directory == directory);
             owed.for_each(|(drop, _)| drop.is_hot = false);
         }
         true
     }
 
-    /// What a mount may cache of an answer that is read from this state now.
+    /// Decides which parts of a lookup's result a mount may cache, and registers them. `found` must come from
+    /// the current `state`.
     pub fn may_cache(
         &mut self,
         now: Time,
@@ -422,7 +430,8 @@ impl CacheLeases {
                 (false, _) => place.inode == Some(inode),
             });
             if is_changing && found.is_directory {
-                // Others change it so often that its attributes could hardly ever be cached.
+                // Count this towards the directory becoming hot: under constant changes, its attributes could
+                // hardly ever be cached.
                 self.hot.add_drops(home, now, 1);
             }
             let may_attr = !is_changing && (found.is_directory || !may.is_hot);
@@ -431,13 +440,14 @@ impl CacheLeases {
         may
     }
 
-    /// Whether a directory changes so often that mounts cache only what paths through it need.
+    /// Whether a directory changes so often that mounts cache only the entries needed to resolve paths
+    /// through it.
     pub fn is_hot(&self, directory: FileId, now: Time) -> bool {
         self.hot.is_hot(directory, now)
     }
 
-    /// What a mount may cache of a listing of a directory that is read from this state now: its names, and the attributes
-    /// of everything but subdirectories.
+    /// Decides whether a mount may cache a listing from the current `state`: the names, and the attributes of
+    /// everything but subdirectories.
     pub fn may_cache_all(
         &mut self,
         now: Time,

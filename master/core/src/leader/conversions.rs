@@ -1,5 +1,5 @@
 //! The schedule of conversions: finds the chunks that are not stored as their erasure policy says, begins their jobs, and
-//! ends jobs that take too long. Only the jobs are in the masters' log; a new leader searches anew.
+//! ends jobs that take too long. Only the jobs are in the masters' log; a new leader restarts the search.
 //!
 //! The caller goes through these steps in each round: `on_news`, `end_late_jobs`, `search`, and then `next` until there is
 //! nothing more to do.
@@ -23,12 +23,12 @@ const SEARCHED_MAX: usize = 16_384;
 const QUEUE_MAX: usize = 4096;
 /// Maximum number of chunks that are considered in one round.
 const CONSIDERED_MAX: usize = 64;
-/// Conversions begin while there are fewer jobs than one for every two stores, or than this.
+/// Conversions may run one job for every two stores, but at least this many.
 const JOBS_MIN: usize = 4;
-/// A chunk whose job has failed waits for the time of its policy, but no longer than this. If the cause is likely to last,
-/// it waits twice as long each time.
+/// Maximum backoff after a failed job. The backoff starts at the delay of the erasure policy, and doubles
+/// while the cause is likely to last.
 const AGAIN_MAX: Span = Span::from_ms(3_600_000);
-/// A coded chunk is coded anew if a truncation has removed at least this part of it (a quarter).
+/// A coded chunk is coded again once truncation has removed at least 1/n of it.
 const TRUNCATED_PARTS: u64 = 4;
 
 /// The limits of conversions. The simulator uses lower ones than the masters.
@@ -67,7 +67,7 @@ enum Wait {
     FewReplicas(ErasureCode),
     ManyReplicas(ErasureCode),
     Lacks(ErasureCode, Lack),
-    /// Its last job is recent, and has perhaps failed.
+    /// The chunk's last job is too recent. Contains the failure, if the job failed.
     After(Option<JobFailure>),
 }
 
@@ -121,22 +121,23 @@ impl Wait {
 /// The last job of a chunk.
 #[derive(Clone, Copy, Debug, Default)]
 struct Tried {
-    /// When it was last seen.
+    /// When the job was last seen running, or failed.
     at: Time,
     failure: Option<JobFailure>,
     /// How many jobs in a row have failed for a cause that is likely to last.
     in_vain: u32,
-    /// When the data of its file had last changed as the job began. A change may remove that cause.
+    /// The time of the file's last data change when the job began. A later change may remove the cause of a
+    /// failure.
     changed_ns: i64,
 }
 
 impl Tried {
-    /// The failures that count, if the data of the file has last changed at this time.
+    /// The number of failures that count for the backoff: none if the file's data has changed since.
     fn in_vain(&self, changed_ns: i64) -> u32 {
         if self.failure.is_some() && self.changed_ns == changed_ns { self.in_vain } else { 0 }
     }
 
-    /// Whether the next job has to wait, if the usual pause is this long.
+    /// Whether the chunk is still in its backoff, which starts at `pause`.
     fn is_recent(&self, now: Time, pause: Span, changed_ns: i64) -> bool {
         let doubled = pause.0.saturating_mul(1 << self.in_vain(changed_ns).saturating_sub(1).min(32));
         now.since(self.at) < Span(doubled).min(AGAIN_MAX)
@@ -149,16 +150,15 @@ type Policies = BTreeMap<FileId, Option<ErasurePolicy>>;
 /// The leader's knowledge about conversions. It is not in the log, and a new leader starts without it.
 #[derive(Clone, Debug, Default)]
 pub struct Conversions {
-    /// The limits that apply.
     pub limits: ConversionLimits,
-    /// The stores that know strips.
+    /// The stores that support erasure coding.
     stores: KnownStores,
-    /// As in `StripNews`.
+    /// Stores whose build does not discard truncated data.
     untrimmed: BTreeSet<StoreId>,
     traffic: Traffic,
     /// The last chunk that was examined, and when.
     searched: (ChunkHandle, Option<Time>),
-    /// Whether some chunk would not survive another loss. Its repair needs the disks.
+    /// Conversions pause while any chunk would not survive another loss, because its repair needs the disks.
     is_paused: bool,
     queue: BTreeSet<ChunkHandle>,
     /// The chunk that was last taken from the queue. The next one follows it, so that each has its turn.
@@ -174,7 +174,7 @@ pub struct Conversions {
 }
 
 impl Conversions {
-    /// Begins a round.
+    /// Begins a round with the stores' capabilities and the jobs that have failed since the last round.
     pub fn on_news(&mut self, now: Time, state: &Metadata, news: StripNews) {
         (self.stores.able, self.untrimmed, self.considers) = (news.able, news.untrimmed, CONSIDERED_MAX);
         self.traffic.observe(now, state);
@@ -249,7 +249,7 @@ impl Conversions {
                 }
             };
             let wait = goal.and_then(can_place);
-            // Another chunk of its kind may be the one that does not fit.
+            // The cached placement failure may be that of a similar chunk, so queue this chunk anyway.
             let may_fit = matches!(wait, Ok(_) | Err(Wait::NoRoomForReplicas | Wait::Lacks(..)));
             if may_fit && self.queue.len() < QUEUE_MAX {
                 self.queue.insert(handle);
@@ -261,7 +261,7 @@ impl Conversions {
         if examined < SEARCHED_MAX {
             self.searched.0 = ChunkHandle::HOLE;
             self.counted = Some(std::mem::take(&mut self.counting));
-            // A pause of the greatest length must end before the failures are forgotten.
+            // Keep failures for longer than the longest backoff.
             self.tried.retain(|_, tried| now.since(tried.at).0 < 2 * AGAIN_MAX.0);
         }
     }
@@ -318,8 +318,8 @@ impl Conversions {
         })
     }
 
-    /// Whether a coded chunk has lost so much in a truncation that it should be coded anew. Its parity depends on the
-    /// removed bytes, so it first gets replicas, whose stores then drop these.
+    /// Whether truncation has removed so much of a coded chunk that it should be coded again. The parity
+    /// depends on the removed bytes, so the chunk is first converted to replicas, which discard them.
     fn is_truncated(&self, state: &Metadata, handle: ChunkHandle, chunk: &Chunk) -> bool {
         state.chunks.coding(handle).is_some_and(|Coding { length, .. }| {
             let removed = u64::from(length).saturating_sub(chunk.length);
@@ -393,8 +393,9 @@ fn stores_for(
     }
 }
 
-/// The policy of a chunk's file, and when its data has changed. A file without a name has none, since it may be an upload whose
-/// writer decides the length. If only a snapshot still has the file, that tells where it was.
+/// The erasure policy of a chunk's file, and the time of its last data change. An unnamed file has none,
+/// since it may be an upload whose writer decides the length. A file that only a snapshot has gets the policy
+/// of its directory there.
 fn policy_of(
     state: &Metadata,
     handle: ChunkHandle,

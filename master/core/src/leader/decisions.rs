@@ -7,16 +7,15 @@ use common::{ChunkHandle, Code, Epoch, Feature, StoreId};
 /// How a request is decided.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Decision {
-    /// This is the answer.
+    /// Reply at once, without a log entry.
     Answer(StoreReply),
-    /// This log entry decides.
+    /// Propose this command, and reply with its result.
     Propose(Command),
-    /// It depends on what the leader measures with its own clock.
+    /// The decision depends on the leader's own timers, not only on the replicated state.
     Count,
 }
 
 impl Metadata {
-    /// Decides a store's request.
     pub fn decide(&self, request: &StoreRequest) -> Answer<Decision> {
         match *request {
             StoreRequest::Confirm { store, session, handle } => {

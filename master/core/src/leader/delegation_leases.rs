@@ -1,5 +1,5 @@
 //! The leading master's records of clients with delegations of directories: when each last sent a request, and which
-//! directories it has to return. This is not replicated: a new leader has other clients' requests bring it up again.
+//! directories it has to return. This is not replicated: a new leader rebuilds it from the conflicting requests of other clients.
 
 use crate::DelegationConflict;
 use common::limits::{DELEGATION_RETURN_MS, LOCK_WAIT_MS};
@@ -7,26 +7,26 @@ use common::wire::delegation::{DELEGATION_SILENT_MS, DirectoryRecalls};
 use common::{ClientId, FileId, Span, Time};
 use std::collections::BTreeMap;
 
-/// A client that has not returned a directory after this time is not heard any more, and loses its
+/// A client that has not returned a recalled directory after this time gets no more renewals, and loses its
 /// delegations.
 const RETURN_LIMIT: Span = Span::from_ms(DELEGATION_RETURN_MS);
-/// A client that is asked to return something, and does not, is asked again after this time.
+/// An unanswered recall is repeated after this time.
 const ASK_AGAIN: Span = Span::from_ms(LOCK_WAIT_MS);
-/// A client that nobody has heard of for this long loses its delegations even if nobody needs them.
+/// A client that is silent for this long loses its delegations even if no other client needs them.
 const IDLE_LIMIT: Span = Span::from_ms(30 * 60_000);
 
-/// How to answer a client that asks what it has to return.
+/// How to answer a client's poll for recalls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Poll {
-    /// With a refusal: the client must not take the answer for a renewal of its delegations.
+    /// Refuse, so that the client does not take the reply for a renewal of its delegations.
     Refused(&'static str),
-    /// At once: until the first answer, the client cannot use its delegations.
+    /// Reply at once: the client cannot use its delegations before the first reply.
     First,
-    /// When there is something to return.
+    /// Hold the reply until there is a recall.
     Renewed,
 }
 
-/// The clients that this leader has heard of, or that have to return something.
+/// The leases and pending recalls of the clients that hold directory delegations.
 #[derive(Clone, Debug, Default)]
 pub struct DelegationLeases {
     /// The term in which this master leads.
@@ -37,17 +37,17 @@ pub struct DelegationLeases {
 #[derive(Clone, Debug, Default)]
 struct Lease {
     heard: Time,
-    /// What other clients need, and since when.
+    /// The directories that other clients need, and since when.
     wanted: BTreeMap<FileId, Time>,
     all: bool,
-    /// Whether its delegations are being ended.
+    /// Whether the client's delegations are being revoked.
     ends: bool,
-    /// When the client was last told what it has to return.
+    /// When the recalls were last sent to the client.
     told: Option<Time>,
 }
 
 impl Lease {
-    /// Since when the client has to return something.
+    /// The time of the oldest pending recall.
     fn since(&self) -> Option<Time> {
         self.wanted.values().min().copied()
     }
@@ -61,12 +61,12 @@ impl DelegationLeases {
         }
     }
 
-    /// The term in which this master has learned all that it knows.
+    /// The term to which these records belong.
     pub fn term(&self) -> u64 {
         self.term
     }
 
-    /// A client asks at this time what it has to return, which renews its delegations.
+    /// Handles a client's poll for recalls, which renews its delegations.
     pub fn on_poll(&mut self, holder: ClientId, at: Time) -> Poll {
         let is_first = !self.leases.contains_key(&holder);
         let lease = self.leases.entry(holder).or_default();
@@ -80,7 +80,7 @@ impl DelegationLeases {
         if is_first { Poll::First } else { Poll::Renewed }
     }
 
-    /// Another client needs a delegation. Returns whether this is news.
+    /// Recalls a directory that another client needs. Returns whether the recall is new.
     pub fn recall(&mut self, conflict: DelegationConflict, now: Time) -> bool {
         let lease = self.leases.entry(conflict.holder).or_default();
         let is_new = !lease.wanted.contains_key(&conflict.directory) || conflict.all && !lease.all;
@@ -92,7 +92,7 @@ impl DelegationLeases {
         is_new
     }
 
-    /// What a client has to return, unless it was told that a moment ago.
+    /// The recalls to send to a client. Empty if they were sent a moment ago.
     pub fn recalls(&mut self, holder: ClientId, now: Time) -> DirectoryRecalls {
         let Some(lease) = self.leases.get_mut(&holder).filter(|lease| !lease.wanted.is_empty()) else {
             return DirectoryRecalls::default();
@@ -104,7 +104,7 @@ impl DelegationLeases {
         DirectoryRecalls { directories: lease.wanted.keys().copied().collect(), all: lease.all }
     }
 
-    /// A client has returned directories; `has` tells which it still has.
+    /// Clears the recalls of returned directories. `has` says whether the client still holds a directory.
     pub fn returned(&mut self, holder: ClientId, has: impl Fn(FileId) -> bool) {
         if let Some(lease) = self.leases.get_mut(&holder) {
             lease.wanted.retain(|directory, _| has(*directory));
@@ -114,9 +114,9 @@ impl DelegationLeases {
         }
     }
 
-    /// Whether a client has lost the right to its delegations, so that they can be ended: it was silent for too long
-    /// while another client needs one. This leader began to lead at `began`: until then another one may have heard of
-    /// the client.
+    /// Whether a client's delegations can be revoked because it was silent for too long. Silence counts from
+    /// `began`, the start of this term, at the earliest: the previous leader may have renewed the lease until
+    /// then.
     pub fn is_over(&self, holder: ClientId, now: Time, began: Time) -> bool {
         let lease = self.leases.get(&holder);
         let heard = lease.map_or(began, |lease| lease.heard.max(began));
@@ -127,12 +127,11 @@ impl DelegationLeases {
         self.ends(holder) || now.since(heard) > limit
     }
 
-    /// The delegations of a client are being ended. It must not hear from now on that it still has them.
+    /// Marks a client's delegations as being revoked, so that no later poll renews them.
     pub fn end(&mut self, holder: ClientId) {
         self.leases.entry(holder).or_default().ends = true;
     }
 
-    /// Whether the delegations of a client are being ended.
     pub fn ends(&self, holder: ClientId) -> bool {
         self.leases.get(&holder).is_some_and(|lease| lease.ends)
     }
@@ -206,7 +205,7 @@ mod tests {
             if leases.on_poll(HOLDER, at(ms)) == Poll::Renewed {
                 renewed = ms;
             }
-            // Others change its directories only when it has stopped to use them.
+            // Other clients may change the directories only after the holder's lease has expired.
             let is_over = leases.is_over(HOLDER, at(ms), at(0));
             assert!(!is_over || ms - renewed > DELEGATION_SILENT_MS, "renewed at {renewed}, over at {ms}");
         }

@@ -1,15 +1,16 @@
-//! The time by which puts and open deleted files expire. Clients keep them alive by entries of the log, which they cannot add
-//! while the leader has no majority, or is paused. The log's time goes on meanwhile, so this clock stands still until clients have
-//! had their time again. A new leader knows of no outage, so it lets no such file expire at first.
+//! The clock by which unfinished puts and open deleted files expire. Clients keep such files alive by log
+//! entries, which is impossible while the leader has no quorum or is paused. So after an outage this clock
+//! stands still until clients have had time to report again. A new leader knows of no outage, so it lets no
+//! such file expire at first.
 
 use common::limits::ORPHAN_UNEXTENDED_FULL_MS;
 
-/// The time that clients have for a report, in nanoseconds.
+/// The time within which a client must report that it still uses a file, in nanoseconds.
 const REPORT_NS: u64 = ORPHAN_UNEXTENDED_FULL_MS * 1_000_000;
-/// A shorter outage leaves them enough of it.
+/// Shorter outages are ignored, because they leave clients enough time to report.
 const OUTAGE_MIN_NS: u64 = REPORT_NS / 2;
 
-/// All its times are those of the log.
+/// A clock that follows the log's time, but stops during and after an outage.
 #[derive(Clone, Debug, Default)]
 pub struct ExpiryClock {
     /// When the leader last had a majority.
@@ -19,7 +20,7 @@ pub struct ExpiryClock {
 }
 
 impl ExpiryClock {
-    /// The leader has a majority at this time.
+    /// Records that the leader has a quorum at this time.
     pub fn on_served(&mut self, now_ns: u64) {
         if self.outage_start(now_ns).is_some() {
             self.stopped_ns = self.time_ns(now_ns)..now_ns + REPORT_NS;
@@ -27,7 +28,7 @@ impl ExpiryClock {
         self.served_ns = Some(now_ns);
     }
 
-    /// What the clock shows at this time.
+    /// The clock's reading at the log time `now_ns`.
     pub fn time_ns(&self, now_ns: u64) -> u64 {
         let ns = self.outage_start(now_ns).unwrap_or(now_ns);
         if self.stopped_ns.contains(&ns) { self.stopped_ns.start } else { ns }

@@ -1,6 +1,6 @@
-//! Judges failure reports: is the suspect faulty, or the reporter? If a primary cannot be heard, all its
-//! secondaries seem silent to it, while other primaries still hear them. This is not part of the replicated
-//! state: each leader starts anew, and callers pass the time of its own clock.
+//! Decides from failure reports whether the reported store or the reporter is faulty. To a primary with a
+//! broken network all secondaries seem silent, while other primaries still reach them. Nothing here is
+//! replicated: each leader starts from scratch, and callers pass its local time.
 
 use common::limits::{MIN_REPLICAS, SELF_FENCE_MS};
 use common::{Span, StoreId, Time};
@@ -16,8 +16,8 @@ const SICK: Span = Span::from_ms(1000);
 const PAUSE: Span = Span::from_ms(1500);
 /// A store with a slow disk repeats its report within this time.
 const LATE: Span = Span::from_ms(500);
-/// A store leaves service only if at most one in this many is down or slow, itself included; a single one may
-/// always.
+/// A slow store may take itself out of service only if at most 1/n of all stores are down or slow, itself
+/// included. A single store always may.
 const SELF_FENCED_SHARE: usize = 8;
 /// How long a store is suspected. If it fails again before it was well for as long as it was last suspected,
 /// the time is doubled, at most `DOUBLINGS_MAX` times.
@@ -27,15 +27,15 @@ const DOUBLINGS_MAX: u32 = 6;
 /// The state of a store, as the leader sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StoreLiveness {
-    /// It has a lease, and was heard of just now.
+    /// The store has a lease and a recent heartbeat.
     Live,
-    /// It has no lease, or was not heard of lately.
+    /// The store has no lease, or no recent heartbeat.
     Unreachable,
-    /// It has no lease, but will probably get one soon.
+    /// The store has no lease, but will probably get one soon.
     Expected,
 }
 
-/// What a primary reports.
+/// The kind of failure that a primary reports about its secondaries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailureReport {
     /// Replicas do not answer.
@@ -44,7 +44,7 @@ pub enum FailureReport {
     Slow,
 }
 
-/// What follows from a report.
+/// The actions that follow from a failure report.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verdict {
     /// Replicas to remove from the chunk. If there are none, the reporter has to ask again.
@@ -67,9 +67,9 @@ pub struct FailureDetector {
 /// A store that is suspected, or was.
 #[derive(Clone, Copy, Debug)]
 struct Suspect {
-    /// When it was last found to be faulty.
+    /// When the store was last found faulty.
     at: Time,
-    /// How often the time was doubled.
+    /// How often the period of suspicion was doubled.
     doublings: u32,
 }
 
@@ -137,7 +137,7 @@ impl FailureDetector {
     }
 
     /// A store reports that an operation of its disk has taken `late` so far. Returns whether the store has
-    /// to take itself out of service. It has not if other disks are slow, too: then other stores would do no
+    /// to take itself out of service. It need not if other disks are slow, too: then other stores would do no
     /// better. `down` of the `stores` stores are down.
     pub fn should_self_fence(
         &mut self,
@@ -169,7 +169,6 @@ impl FailureDetector {
         suspicion.at = now;
     }
 
-    /// Whether a store is suspected.
     pub fn is_suspected(&self, now: Time, store: StoreId) -> bool {
         self.suspects.get(&store).is_some_and(|suspicion| now.since(suspicion.at) < suspicion.length())
     }

@@ -1,5 +1,5 @@
 //! The health of the cluster: one pure function from the state, and from what only the leader knows, to the
-//! list of problems, each with what an administrator does about it. Chunks are counted by replica set
+//! list of problems, each with its remedy. Chunks are counted by replica set
 //! (`ChunkIndex`). So the answer takes time by the number of sets, also right after a failure, and not by
 //! the number of chunks.
 
@@ -23,21 +23,22 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
-/// A store that is found slow again and again, and a corrupt copy that is not replaced, are problems after this time, in
-/// milliseconds. Both can be over before: what is down, or cannot be read or stored, is a problem at once.
+/// A repeatedly slow store, or a corrupt copy that is not replaced, is only reported after this many
+/// milliseconds, because both often resolve themselves. Other problems are reported at once.
 const LASTING_MS: u64 = 60_000;
-/// A store that is down for a shorter time may only restart, and its version still counts. In milliseconds.
+/// A store that is down for less than this many milliseconds may just be restarting, so its version still
+/// counts.
 const RESTART_MS: u64 = 60_000;
 /// The repair of a chunk is stalled after this time, in milliseconds.
 const STALLED_MS: u64 = 15 * 60_000;
-/// An upgrade should be complete after this time, in milliseconds.
+/// Mixed versions are reported after this many milliseconds, by which an upgrade should be complete.
 const MIXED_MS: u64 = 24 * 3_600_000;
 /// A scrub is late after one and a half periods, but not before this many milliseconds: a shorter period only means
 /// that it should never pause.
 const SCRUB_LATE_MIN_MS: u64 = 7 * 24 * 3_600_000;
 /// Corrupt copies are reported for this time, in milliseconds.
 pub const CORRUPTION_MS: u64 = 24 * 3_600_000;
-/// A store with this many corrupt copies in that time needs another disk.
+/// A store with this many corrupt copies within `CORRUPTION_MS` needs a new disk.
 const CORRUPT_COPIES_MAX: u64 = 3;
 /// Space is low if less than this part of it is free, in percent.
 const SPACE_LOW_PERCENT: u128 = 15;
@@ -50,17 +51,17 @@ pub struct LeaderView {
     pub now_ns: u64,
     /// How long this master has been the leader.
     pub led_ms: u64,
-    /// Ages of stores that are not live, including those that are declared lost.
+    /// How long each store that is not live has been down, including stores that are declared lost.
     pub down: BTreeMap<StoreId, u64>,
     /// Stores that went out of service by themselves, because their disk had failed or was stalled.
     pub out_of_service: BTreeSet<StoreId>,
-    /// Ages of stores that are suspected to be faulty.
+    /// How long each suspected store has been suspected.
     pub suspected: BTreeMap<StoreId, u64>,
     /// For each store with corrupt copies within `CORRUPTION_MS`: their number, and the age of the first.
     pub corrupt: BTreeMap<StoreId, (u64, u64)>,
     /// Copies that their stores still report as corrupt, and for how long they have done so.
     pub still_corrupt: BTreeMap<(StoreId, ChunkHandle), u64>,
-    /// Ages of chunks whose conversion to strips has found that their replicas differ.
+    /// Chunks whose replicas were found to differ during erasure coding, and how long ago.
     pub different_replicas: BTreeMap<ChunkHandle, u64>,
     /// For each store that has reported it: the age of its last complete scrub, and the time in which a scrub should
     /// read all data.
@@ -82,17 +83,17 @@ pub struct LeaderView {
 /// A master, as the leader sees it.
 #[derive(Clone, Debug, Default)]
 pub struct MasterView {
-    /// Its address.
     pub addr: String,
-    /// If it does not answer: for how long.
+    /// How long the master has not responded, if it is silent.
     pub silent_ms: Option<u64>,
-    /// Why it does not take part although something answers at its address, if so.
+    /// Why the master does not take part, although a process responds at its address.
     pub refusal: Option<String>,
-    /// If its state differs from the leader's: for how long that is known.
+    /// How long the master's state has been known to differ from the leader's.
     pub differs_ms: Option<u64>,
-    /// If its disk is full: for how long that is known.
+    /// How long the master's disk has been known to be full.
     pub full_ms: Option<u64>,
-    /// If its clock is wrong: by how many seconds it is ahead of the leader's, and for how long that is known.
+    /// If the master's clock is skewed: the seconds by which it is ahead of the leader's, and how long that
+    /// has been known.
     pub clock: Option<(i64, u64)>,
 }
 
@@ -101,11 +102,11 @@ pub struct MasterView {
 struct Affected {
     chunks: u64,
     ms: u64,
-    /// Some of their files.
+    /// Examples of affected files.
     files: Vec<String>,
-    /// Their stores that are not live.
+    /// The stores of these chunks that are not live.
     down: BTreeSet<StoreId>,
-    /// Whether some of them are coded.
+    /// Whether any of the chunks is erasure-coded.
     has_strips: bool,
 }
 
@@ -118,13 +119,13 @@ impl Affected {
     }
 }
 
-/// There are fewer servers than the fewest replicas with which a new chunk is created.
+/// A shortage of servers that prevents placing any new chunk.
 struct FewServers {
-    /// The number of these replicas.
+    /// The minimum number of replicas of a new chunk.
     needed: u64,
-    /// The number of servers that could take them.
+    /// The number of servers that could take a replica.
     usable: u64,
-    /// The names of their racks have to begin with this.
+    /// The placement label that the servers must match.
     label: String,
 }
 
@@ -152,7 +153,7 @@ fn problem_of(
     Some(problem(code, severity, (count, ms), names, remedy))
 }
 
-/// The id for a command of a remedy. If it is not the only one, `or` stands for the one that the reader has to choose.
+/// The argument for a suggested command: the id if there is exactly one, otherwise the placeholder `or`.
 fn only<T: Ord + Display>(ids: impl IntoIterator<Item = T>, or: &str) -> String {
     let ids: BTreeSet<T> = ids.into_iter().collect();
     match ids.first() {
@@ -171,7 +172,7 @@ fn first_of<T: Display>(all: impl IntoIterator<Item = T>) -> String {
     }
 }
 
-/// How to start the servers of a kind that have ended on these hosts. `cairn up` does not start a single server again,
+/// Instructions for restarting the masters or chunkservers on these hosts. `cairn up` does not start a single server again,
 /// and its restart also stops the master of the host.
 fn how_to_start(kind: &str, hosts: &BTreeSet<String>, view: &LeaderView) -> String {
     let is_local = hosts.iter().all(|host| is_loopback(host) == Some(true));
@@ -197,12 +198,11 @@ pub struct HealthCheck<'a> {
     tree: &'a Tree,
     access: &'a Access,
     cold_policies: &'a OrdMap<FileId, ColdPolicy>,
-    /// What a quota counts follows from nearly all parts.
+    /// For quota usage, which depends on nearly all parts of the state.
     whole: &'a Metadata,
 }
 
 impl Metadata {
-    /// Examines the cluster's health.
     pub fn health(&self) -> HealthCheck<'_> {
         let Metadata { stores, chunks, repairs, tree, access, cold_policies, .. } = self;
         HealthCheck { stores, chunks, repairs, tree, access, cold_policies, whole: self }
@@ -264,7 +264,7 @@ impl HealthCheck<'_> {
         (space, self.stores.space_for(least, &policy).free == 0)
     }
 
-    /// If there are too few servers for any new chunk.
+    /// The shortage of servers, if there are too few for any new chunk.
     fn too_few_servers(&self) -> Option<FewServers> {
         let (policy, wanted) = self.main_policy();
         let (needed, usable) = (wanted.min(MIN_REPLICAS as u64), self.stores.servers_for(&policy));
@@ -278,8 +278,8 @@ impl HealthCheck<'_> {
             || self.low_labels().next().is_some()
     }
 
-    /// The policies of directories with another label than the root, for new or for cold files, whose stores have little
-    /// space left, and that space.
+    /// The policies, for new or cold files, whose label differs from the root's and is low on space, each
+    /// with its space.
     fn low_labels(&self) -> impl Iterator<Item = (Policy, Space)> {
         let labelled =
             self.tree.policies.iter().filter(|(at, own)| own.label.is_some() && self.tree.is_live(**at));
@@ -331,7 +331,8 @@ impl HealthCheck<'_> {
             let holders = self.chunks.holders_of(of);
             let down: Vec<StoreId> =
                 holders.stores().iter().copied().filter(|m| view.down.contains_key(m)).collect();
-            // It began when the last of these stores went down. Without any, replicas have left the chunk.
+            // The problem began when the last of these stores went down. If none is down, replicas were
+            // removed from the chunk.
             let ms = down.iter().map(|m| view.down[m]).min().unwrap_or(view.led_ms);
             let affected = match holders.live(|m| !down.contains(&m)) {
                 0 if holders.live(|m| !self.stores.is_declared_lost(m)) == 0 => &mut lost,
@@ -380,7 +381,7 @@ impl HealthCheck<'_> {
         path.map_or(handle.to_string(), |path| String::from_utf8_lossy(&path).into_owned())
     }
 
-    /// Adds the files of some chunks of a set.
+    /// Adds example paths of files that have chunks on this replica set.
     fn name_files(&self, of: SetAndWant, files: &mut Vec<String>) {
         for handle in self.chunks.index().after(of, ChunkHandle::HOLE).take(PROBLEM_ITEMS_MAX) {
             if files.len() >= PROBLEM_ITEMS_MAX {
@@ -397,7 +398,8 @@ impl HealthCheck<'_> {
     fn lacks_disk(&self, view: &LeaderView) -> impl Fn(StoreId) -> bool {
         let live = self.stores.iter().filter(|(id, _)| !view.down.contains_key(id));
         let serving: BTreeSet<ServerId> = live.map(|(_, store)| store.server).collect();
-        // The chunkserver serves other disks. After a restart without this one, it cannot tell which store is missing.
+        // If the chunkserver still serves other stores, blame the disk: after a restart without it, the
+        // server cannot report which store is missing.
         move |id| {
             view.out_of_service.contains(&id)
                 || self.stores.get(&id).is_some_and(|s| serving.contains(&s.server))
@@ -462,7 +464,7 @@ impl HealthCheck<'_> {
         };
         let mut stalled: Vec<&RepairItem> = view.repairs.iter().filter(is_stalled).collect();
         stalled.sort_by_key(|item| Reverse(item.ms));
-        // The remedy in the text of a refusal is for users.
+        // Cut off the advice after the `;` of a refusal, which is meant for users, not administrators.
         let why = stalled.first()?.why.split(';').next().unwrap_or_default();
         let remedy = format!(
             "Their repair waits: {why}. Start the servers that are down, free space on full ones, or add one; `cairn admin repair` shows each chunk."
@@ -502,7 +504,8 @@ impl HealthCheck<'_> {
                 && self.chunks.contains_key(&strip.chunk())
                 && self.chunks.copies(strip.chunk()).contains(&(store, strip))
         };
-        // Few chunks are moved at a time, so the others wait.
+        // Only a few chunks are moved at a time. While any corrupt copy is being replaced, the rest are just
+        // queued.
         let moves = &self.repairs.tables().moves;
         let is_replacing = view.still_corrupt.keys().any(|(store, handle)| moves.get(handle) == Some(store));
         let is_sound = |copy: (StoreId, ChunkHandle)| {
@@ -534,8 +537,8 @@ impl HealthCheck<'_> {
         Some(problem("REPLICAS_DIFFER", Severity::Critical, about, files.into_iter().collect(), remedy))
     }
 
-    /// Stores that are down or slow. An administrator knows of those that are in maintenance or declared
-    /// lost, and of those that were emptied to be removed.
+    /// Stores that are down or slow, except those that an administrator expects to be: in maintenance,
+    /// declared lost, or fully drained.
     fn store_problems(&self, view: &LeaderView) -> impl Iterator<Item = Problem> {
         let holds_chunks =
             |id: StoreId| self.chunks.sets().any(|(holders, _)| holders.stores().contains(&id));
@@ -618,8 +621,8 @@ impl HealthCheck<'_> {
         problem_of("VERSIONS_MIXED", Severity::Warning, items, remedy)
     }
 
-    /// The racks in use, if they have become too few for replicas in different racks. A cluster may have fewer racks from
-    /// the beginning. But a rack that is no longer used is missed.
+    /// The racks in use, if drains or losses have left too few to put each replica in its own rack. A cluster
+    /// that never had enough racks is not reported.
     fn too_few_racks(&self) -> Option<BTreeSet<&str>> {
         let (policy, wanted) = self.main_policy();
         let label = policy.label.as_deref().unwrap_or("");
@@ -651,7 +654,6 @@ impl HealthCheck<'_> {
     }
 }
 
-/// The same text as a sentence.
 fn capitalized(text: &str) -> String {
     let (first, rest) = text.split_at(text.len().min(1));
     first.to_ascii_uppercase() + rest
@@ -671,7 +673,7 @@ fn master_problems(view: &LeaderView) -> impl Iterator<Item = Problem> {
         (items, only(ids, "ID"))
     };
     let (silent, silent_id) = list(|master| master.silent_ms);
-    // Whether the others are still a majority when one more ends.
+    // Whether the live masters would still be a majority after one more failure.
     let is_spare_left = view.masters.len() - silent.len() > view.masters.len() / 2 + 1;
     let (severity, then) = match is_spare_left {
         true => (Severity::Warning, ""),

@@ -1,15 +1,15 @@
-//! Directories that change so often that mounts should not cache everything in them: each change would have to wait for
-//! all mounts. They cache only what paths through such a directory need.
+//! Detects hot directories, which change so often that invalidating all mounts' caches would slow down each
+//! change. There, mounts cache only the entries needed to resolve paths.
 
 use common::{FileId, Span, Time};
 use std::collections::BTreeMap;
 
-/// Drops within this time make a directory hot.
+/// The window in which invalidations are counted.
 const WINDOW: Span = Span::from_ms(1000);
-/// With more directories than this, those that are not hot are counted anew.
+/// When this many directories are tracked, the counters of those that are not hot are discarded.
 const DIRECTORIES_MAX: usize = 4096;
 
-/// All directories in which others had to drop something lately.
+/// The directories with recent cache invalidations.
 #[derive(Clone, Debug)]
 pub(super) struct HotDirectories {
     drops_max: u32,
@@ -26,8 +26,8 @@ struct Heat {
     until: Time,
     /// How long the directory was hot the last time.
     length: Span,
-    /// The leases under which mounts were told, and from when on neither they nor their kernels have more in the cache
-    /// than paths need.
+    /// The leases whose mounts have confirmed that the directory is hot, and the time from which their
+    /// kernels, too, cache only path entries.
     told: BTreeMap<u64, Time>,
 }
 
@@ -40,7 +40,7 @@ impl HotDirectories {
         self.directories.get(&directory).is_some_and(|heat| heat.until > now)
     }
 
-    /// So many mounts have to drop something in a directory.
+    /// Counts invalidations in a directory, and marks it as hot at the threshold.
     pub fn add_drops(&mut self, directory: FileId, now: Time, drops: u32) {
         if self.directories.len() >= DIRECTORIES_MAX {
             self.directories.retain(|_, heat| heat.until > now);
@@ -58,14 +58,15 @@ impl HotDirectories {
         }
     }
 
-    /// A mount keeps only what paths need, and so does its kernel from this time on.
+    /// Records that a mount caches only the path entries of a hot directory. Its kernel does so from the time
+    /// `from`.
     pub fn on_told(&mut self, directory: FileId, lease: u64, from: Time) {
         if let Some(heat) = self.directories.get_mut(&directory) {
             heat.told.entry(lease).or_insert(from);
         }
     }
 
-    /// A mount may cache everything in the directory again.
+    /// Records that a mount may cache the whole directory again.
     pub fn on_registered(&mut self, directory: FileId, lease: u64) {
         if let Some(heat) = self.directories.get_mut(&directory) {
             heat.told.remove(&lease);

@@ -8,18 +8,17 @@ use common::limits::SESSION_MS;
 use common::{ChunkHandle, SessionId, Span, StoreId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A store that was heard of within this time counts as live.
+/// A store with a heartbeat within this time counts as live.
 const LIVE_WITHIN: Span = Span::from_ms(600);
 /// For this time after a change of leader, or a start of the whole cluster, replicas on stores without a lease are not
 /// removed. The stores are probably about to register.
 const GRACE: Span = Span::from_ms(3000);
 
-/// A store's list of the callers that it admits.
+/// Identifies the access list that a store enforces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KnownAccess {
-    /// The version of the list.
     pub version: u64,
-    /// The latest form of such a list that it enforces.
+    /// The latest format of access lists that the store supports.
     pub form: u16,
 }
 
@@ -27,12 +26,12 @@ pub struct KnownAccess {
 #[derive(Clone, Debug)]
 struct Known {
     session: SessionId,
-    /// The latest snapshot of which it has heard.
+    /// The latest snapshot that the store knows.
     snapshot: u64,
-    /// `None`: its chunkserver is of an earlier build, which has no list of callers.
+    /// `None` for older builds, which have no access list.
     access: Option<KnownAccess>,
     strips: bool,
-    /// `None`: its build knows no fences.
+    /// `None` for older builds, which do not support fences.
     fences: Option<EnforcedFences>,
 }
 
@@ -43,7 +42,7 @@ pub struct Leases {
     began: Time,
     /// Whether this leader has examined all leases before.
     is_examined: bool,
-    /// The lease under which each store was last heard of, and when.
+    /// The lease and the time of each store's last heartbeat.
     heard: BTreeMap<StoreId, (SessionId, Time)>,
     known: BTreeMap<StoreId, Known>,
 }
@@ -62,14 +61,14 @@ impl Leases {
         now.since(self.began)
     }
 
-    /// A time at which somebody was heard, as this leader counts it: until it began to lead, another one may have
-    /// heard more.
+    /// Clamps a time of last contact to the start of this term, because the previous leader may have had
+    /// contact until then.
     pub(super) fn not_before_election(&self, heard: Time) -> Time {
         self.began.max(heard)
     }
 
-    /// Records that a store was heard of under a lease. A message that comes late, under an earlier lease, says nothing
-    /// about the present one. Returns whether the store has this lease.
+    /// Records a message from a store, unless it is a late one from an earlier lease. Returns whether the
+    /// store has this lease.
     pub fn on_heard(&mut self, state: &Metadata, store: StoreId, session: SessionId, received: Time) -> bool {
         let has_lease = state.store(store).is_some_and(|s| s.session() == Some(session));
         if has_lease {
@@ -80,7 +79,7 @@ impl Leases {
         has_lease
     }
 
-    /// Records what a store with this lease knows.
+    /// Records the snapshot, access list, fences and capabilities that a heartbeat reports.
     pub(super) fn on_known(&mut self, heartbeat: &Heartbeat) {
         let Heartbeat { beat, access, knows_strips, fences, .. } = heartbeat;
         let known = Known {
@@ -93,7 +92,7 @@ impl Leases {
         self.known.insert(beat.store, known);
     }
 
-    /// How long ago a store with this lease was last heard of.
+    /// The time since a store's last heartbeat under this lease.
     pub fn silent_for(&self, now: Time, store: StoreId, session: SessionId) -> Span {
         let heard = self.heard.get(&store).filter(|(of, _)| *of == session).map(|(_, at)| *at);
         now.since(heard.unwrap_or(self.began))
@@ -110,7 +109,8 @@ impl Leases {
 
     /// The leases that have ended because their stores were silent for too long.
     pub fn expired(&mut self, now: Time, state: &Metadata) -> Vec<(StoreId, SessionId)> {
-        // A lease that appears later is that of a store that has just registered, and may not have its answer yet.
+        // A lease that appears after the first check starts now: its store has just registered, and may not
+        // have the reply yet.
         let since = if self.is_examined { now } else { self.began };
         for (store, session) in with_lease(state) {
             if self.heard.get(&store).is_none_or(|(of, _)| *of != session) {
@@ -138,7 +138,7 @@ impl Leases {
         self.known.get(&store).filter(|known| known.session == session)
     }
 
-    /// The stores with a lease that know strips.
+    /// The stores with a lease that support erasure coding.
     pub fn know_strips(&self, state: &Metadata) -> BTreeSet<StoreId> {
         let knows = |(id, session): &(StoreId, SessionId)| {
             self.known(*id, *session).is_some_and(|known| known.strips)
@@ -154,7 +154,7 @@ impl Leases {
         with_lease(state).filter(is_earlier).map(|(id, _)| id).collect()
     }
 
-    /// Whether every store with a lease has heard of a snapshot.
+    /// Whether every store with a lease has confirmed a snapshot.
     pub fn all_know_snapshot(&self, state: &Metadata, number: u64) -> bool {
         with_lease(state).all(|(id, session)| self.known(id, session).is_some_and(|k| k.snapshot >= number))
     }
@@ -177,8 +177,8 @@ impl Leases {
         writes.filter(move |(id, _)| stops(fence.last, *id)).map(|(_, handle)| *handle)
     }
 
-    /// The stores with a lease that do not have this version of the list of callers yet, or a later one; and
-    /// whether each is of an earlier build, which never has it.
+    /// The stores with a lease whose access list is older than `version`. The flag marks older builds, which
+    /// never get a list.
     pub fn lack_access(&self, state: &Metadata, version: u64) -> Vec<(StoreId, bool)> {
         let lacking = |(id, session)| match self.known(id, session).map(|known| known.access) {
             Some(Some(known)) if known.version >= version => None,
@@ -188,7 +188,7 @@ impl Leases {
         with_lease(state).filter_map(lacking).collect()
     }
 
-    /// The stores with a lease that do not enforce this form of the list of callers, as far as is known.
+    /// The stores with a lease that are not known to support this format of the access list.
     pub fn lack_form(&self, state: &Metadata, form: u16) -> Vec<StoreId> {
         let enforces = |id, session| {
             let access = self.known(id, session).and_then(|known| known.access);

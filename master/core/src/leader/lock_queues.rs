@@ -6,19 +6,17 @@ use crate::Metadata;
 use common::{ClientId, LockRange, Lockable, Span, Time};
 use std::collections::BTreeMap;
 
-/// A waiting client keeps its place for this long after an answer. Within this time it claims the range, or
-/// asks again.
+/// A waiting client keeps its place in the queue for this long after a reply, so that it can claim the range
+/// or retry.
 const PLACE_KEPT: Span = Span::from_ms(300);
 
-/// With more files than this, those that nobody waits for any more are removed.
+/// When this many files have queues, the queues without waiters are removed.
 const FILES: usize = 1024;
 
 /// A range of a file that a client wants to lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WantedRange {
-    /// The client.
     pub holder: ClientId,
-    /// The range.
     pub range: LockRange,
     /// Whether the client waits until the range is free. Nobody has to queue behind clients that do not.
     pub patient: bool,
@@ -27,9 +25,8 @@ pub struct WantedRange {
 /// Whether a client can lock a range now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RangeState {
-    /// It can.
     Free,
-    /// This client has it, and may not need it: it has to return what it does not use.
+    /// The range is delegated to this client, which has been asked to return the parts that it does not use.
     Recalled(ClientId),
     /// Another client uses this range.
     Locked(LockRange),
@@ -37,18 +34,18 @@ pub enum RangeState {
     Queued,
 }
 
-/// The waiting clients of all files, and what others have to return for them.
+/// The clients that wait for locks on each file, and the recalls issued for them.
 #[derive(Clone, Debug, Default)]
 pub struct LockQueues {
     waiting: BTreeMap<Lockable, Vec<Waiter>>,
-    /// The files of which clients have to return something.
+    /// The files whose lock delegations are being recalled.
     pub recalls: Recalls<Lockable>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Waiter {
     wanted: WantedRange,
-    /// Its requests that are not answered yet.
+    /// The number of this waiter's unanswered requests.
     asks: usize,
     answered: Time,
 }
@@ -60,7 +57,7 @@ impl Waiter {
 }
 
 impl LockQueues {
-    /// A client asks for a range, and takes its place, or returns to it.
+    /// Enqueues a client that requests a range. A retry keeps its place.
     pub fn on_asked(&mut self, now: Time, of: Lockable, wanted: WantedRange) {
         if self.waiting.len() >= FILES {
             self.waiting.retain(|_, waiting| waiting.iter().any(|waiter| waiter.is_there(now)));
@@ -73,7 +70,7 @@ impl LockQueues {
         }
     }
 
-    /// A client's request for a range is answered.
+    /// Records that a request for a range was answered, which starts the waiter's grace period.
     pub fn on_answered(&mut self, now: Time, of: Lockable, wanted: WantedRange) {
         let waiting = self.waiting.get_mut(&of).into_iter().flatten();
         for waiter in waiting.filter(|waiter| waiter.wanted == wanted) {
@@ -82,7 +79,7 @@ impl LockQueues {
         }
     }
 
-    /// A client has claimed what it may have waited for.
+    /// Dequeues a client that has claimed its range.
     pub fn on_claimed(&mut self, now: Time, of: Lockable, holder: ClientId, range: LockRange) {
         let Some(waiting) = self.waiting.get_mut(&of) else { return };
         let claimed = WantedRange { holder, range, patient: true };
@@ -92,8 +89,8 @@ impl LockQueues {
         }
     }
 
-    /// Determines whether a client can lock a range now. If another one has it without need, that one has to return
-    /// it.
+    /// Determines whether a client can lock a range now. Recalls a conflicting delegation that may be wider
+    /// than its holder needs.
     pub fn look(&mut self, now: Time, state: &Metadata, of: Lockable, wanted: &WantedRange) -> RangeState {
         match state.locks.conflict(of, wanted.holder, &wanted.range) {
             Some(other) if other.wide => {

@@ -18,9 +18,7 @@ pub fn clock_is_off(leader_ns: i64, other_ns: i64) -> Option<i64> {
 /// Which master answers at the recorded address of the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reached {
-    /// The leader itself.
     Itself,
-    /// Another master.
     Another,
     /// Nobody answered in time.
     Nobody,
@@ -59,18 +57,16 @@ pub fn rules_of_all(own: (u64, u16), others: &[(u64, bool, Option<u16>)]) -> (Op
 /// A master of the group, as the leader sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Its address.
     pub addr: String,
-    /// Whether it votes.
     pub votes: bool,
-    /// Whether it has answered this leader just now.
+    /// Whether the master has responded to this leader recently.
     pub live: bool,
-    /// Entries of the leader's log that it is not known to have.
+    /// The number of log entries by which the master may lag behind the leader.
     pub behind: u64,
 }
 
 impl Member {
-    /// Whether it follows the leader's log closely enough to vote or to lead.
+    /// Whether the master follows the leader's log closely enough to vote or to lead.
     pub fn has_caught_up(&self) -> bool {
         self.live && self.behind <= BEHIND_MAX
     }
@@ -79,14 +75,12 @@ impl Member {
 /// The group of masters, as its leader sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Members {
-    /// The master that leads.
     pub leader: u64,
     /// All members by id, the leader among them.
     pub all: BTreeMap<u64, Member>,
 }
 
 impl Members {
-    /// The member with this id.
     pub fn get(&self, id: u64) -> Result<&Member, String> {
         let ids = || self.all.keys().map(u64::to_string).collect::<Vec<_>>().join(", ");
         self.all.get(&id).ok_or_else(|| format!("there is no master {id}; the masters are {}", ids()))
@@ -97,10 +91,10 @@ impl Members {
         self.all.values().all(|member| member.live)
     }
 
-    /// Whether this master can take over the lead now.
+    /// Checks that a master can take over leadership now.
     ///
     /// # Errors
-    /// Why not. If leadership were offered to it anyway, there would be no leader.
+    /// The reason why it cannot. A transfer to it would leave the cluster without a leader.
     pub fn can_take_over(&self, id: u64) -> Result<(), String> {
         let member = self.get(id)?;
         if id == self.leader {

@@ -5,10 +5,11 @@ use common::wire::health::events::{EventKind, Note};
 use common::wire::health::{HealthReport, Problem, Severity};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Chunks lack replicas. Health does not call that a problem while their repair goes on, but it belongs to the story.
+/// Event code for under-replicated chunks. The health report omits them while their repair progresses, but
+/// the event log records them.
 const REPLICAS_MISSING: &str = "REPLICAS_MISSING";
 
-/// What one report shows.
+/// The problems in one health report.
 #[derive(Clone, Debug, Default)]
 struct Look {
     /// The note for the beginning of each problem.
@@ -28,7 +29,7 @@ impl Look {
             };
             for item in items {
                 let object = match code.as_str() {
-                    // The id of a directory stays when that is renamed.
+                    // Identify the directory by its id, which survives a rename.
                     "QUOTA_LOW" => {
                         item.rsplit_once("): ").and_then(|(directory, _)| directory.rsplit('(').next())
                     }
@@ -68,7 +69,7 @@ impl Look {
     }
 }
 
-/// For the problems that begin and end for each of their items: what follows the item in a sentence.
+/// For problems that get an event per item: the text that follows the item's name.
 fn predicate_of_each(code: &str) -> Option<&'static str> {
     Some(match code {
         "STORE_DOWN" => " is down",
@@ -118,18 +119,18 @@ pub struct ProblemWatch {
     last: Option<Look>,
     /// The problems whose beginning is an event already.
     open: BTreeMap<ProblemKey, Severity>,
-    /// Those of them that this leader has seen.
+    /// The open problems that this leader has observed itself.
     seen: BTreeSet<ProblemKey>,
 }
 
 impl ProblemWatch {
-    /// Takes over the open problems of the masters' state. While the masters cannot keep events, the watch goes by its own
-    /// notes.
+    /// Adopts the open problems from the replicated state. In versions without events, this is not called,
+    /// and the watch uses its own record.
     pub fn set_open(&mut self, open: impl Iterator<Item = (ProblemKey, Severity)>) {
         self.open = open.collect();
     }
 
-    /// The notes for what has changed with this report.
+    /// The events for the problems that begin or end with this report.
     pub fn on_report(&mut self, report: &HealthReport) -> Vec<Note> {
         let (now, mut notes) = (Look::of(report), vec![]);
         if let Some(last) = &self.last {
@@ -141,7 +142,7 @@ impl ProblemWatch {
                     notes.push(note.clone());
                 }
             }
-            // Causes come before their consequences, which concern the whole cluster.
+            // Put the problems of single servers before their cluster-wide consequences.
             notes.sort_by_key(|note| note.object.is_empty());
             for (key, _) in self.open.extract_if(.., |key, _| now.lacks(key) && last.lacks(key)) {
                 notes.push(ended(&key, self.seen.contains(&key)));
@@ -154,7 +155,8 @@ impl ProblemWatch {
     }
 }
 
-/// A new leader does not know all that the last one has observed, so it does not claim that a problem is over.
+/// The event for the end of a problem. A new leader that never saw the problem only says so, and does not
+/// claim that it is over.
 fn ended((code, object): &ProblemKey, was_seen: bool) -> Note {
     let of = if object.is_empty() { String::new() } else { format!(" for {object}") };
     let text = match (code.as_str(), was_seen) {

@@ -18,12 +18,12 @@ impl<T> Default for Recalls<T> {
 }
 
 impl<T: Ord> Recalls<T> {
-    /// A client has to return what it does not need of this.
+    /// Queues a recall, which asks a client to return the unused parts of a delegation.
     pub fn add(&mut self, holder: ClientId, of: T) {
         self.0.entry(holder).or_default().insert(of);
     }
 
-    /// Everything that a client has to return. It is told now.
+    /// Takes the queued recalls of a client, for sending.
     pub fn take(&mut self, holder: ClientId) -> Vec<T> {
         self.0.remove(&holder).into_iter().flatten().collect()
     }
@@ -35,7 +35,7 @@ impl<T: Ord> Recalls<T> {
 }
 
 impl Leadership {
-    /// Records when a client with delegations was heard of.
+    /// Renews the lease of a client with lock delegations.
     pub fn on_holder_heard(&mut self, holder: ClientId, at: Time) {
         let at = self.leases.not_before_election(at);
         let heard = self.holders.entry(holder).or_insert(at);
@@ -64,7 +64,8 @@ impl Leadership {
         let of_fenced = |holder| {
             let fence = fences.stopping(holder)?;
             let is_enforced = self.leases.all_enforce(state, fence) || Mutant::FenceUnconfirmed.on();
-            // The next holder would not read such a write, although it can still take effect.
+            // Wait for the fenced client's uncommitted writes: the next lock holder would not see them, yet
+            // they can still take effect.
             let mut written = self.leases.uncommitted(state, fence).filter_map(|handle| state.chunk(handle));
             let is_writing = written.any(|chunk| state.locks.has_claimed(holder, chunk.file))
                 && !Mutant::FencedWriteUnawaited.on();
@@ -79,7 +80,7 @@ impl Leadership {
 pub enum HolderEnd {
     /// Propose `Command::Fence`.
     Fence,
-    /// Its writes can still take effect.
+    /// Wait, because the client's writes can still take effect.
     Wait,
     /// Propose `Command::EndLocks`.
     Release,

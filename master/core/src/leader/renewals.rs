@@ -12,36 +12,35 @@ use common::{ChunkHandle, Time};
 /// A store's heartbeat. Stores of earlier builds leave out what follows `beat`.
 #[derive(Clone, Debug)]
 pub struct Heartbeat {
-    /// What all builds send.
+    /// The fields that all builds send.
     pub beat: StoreHeartbeat,
-    /// The truncations of which the store has heard.
+    /// The store's position in the list of recent truncations.
     pub heard: TruncationCursor,
-    /// Its list of callers.
+    /// The access list that the store enforces.
     pub access: Option<KnownAccess>,
-    /// Whether it knows strips.
+    /// Whether the store supports erasure coding.
     pub knows_strips: bool,
-    /// The fences that it enforces.
+    /// The fences that the store enforces.
     pub fences: Option<EnforcedFences>,
 }
 
 /// A renewed lease, with what the store has to know before it uses it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Renewed {
-    /// The lease.
     pub renewal: Renewal,
-    /// The truncations of which the store has heard after this answer.
+    /// The store's new position in the list of recent truncations.
     pub heard: TruncationCursor,
     /// Truncated chunks of which the store has a replica, or was the primary. `None` means that it may be any of them.
     pub truncated: Option<Vec<ChunkHandle>>,
-    /// Its parts in the jobs for coded chunks.
+    /// The store's tasks in erasure coding jobs.
     pub jobs: Vec<JobPart>,
-    /// The fences that it does not enforce yet.
+    /// The fences that the store does not enforce yet.
     pub fences: Vec<Fence>,
 }
 
 impl Heartbeat {
-    /// What has to be written to the log before the answer: the store has carried out instructions, which would
-    /// otherwise be repeated.
+    /// The command that logs the removals confirmed by this heartbeat. It must be applied before the reply,
+    /// which would otherwise repeat them.
     pub fn confirmation(&self) -> Option<Command> {
         let StoreHeartbeat { store, session, ref confirmed, .. } = self.beat;
         (!confirmed.is_empty()).then(|| Command::Confirmed { store, session, removals: confirmed.clone() })
@@ -49,11 +48,11 @@ impl Heartbeat {
 }
 
 impl Leadership {
-    /// Renews a lease, or returns `None` if the store does not have it any more. Before this call, a majority must have
-    /// confirmed after `received` that this master leads.
+    /// Renews a store's lease, or returns `None` if the lease has ended. A quorum must have confirmed this
+    /// master's leadership after `received`.
     ///
-    /// The state must not change during the call. A removal that is applied later is not in the answer, so it has to
-    /// wait until the lease ends that this answer grants: by then, this heartbeat counts.
+    /// The state must not change during the call. A removal that is applied later is missing from the reply,
+    /// so it must see this heartbeat and wait for the renewed lease to expire.
     pub fn renew(&mut self, state: &Metadata, received: Time, heartbeat: &Heartbeat) -> Option<Renewed> {
         let StoreHeartbeat { store, session, table, .. } = heartbeat.beat;
         if !self.leases.on_heard(state, store, session, received) {

@@ -1,5 +1,5 @@
 //! The schedule of the planner's steps: keeps a queue of the chunks with flaws, the most urgent first, proposes their steps,
-//! and ends attempts that take too long. Only the attempts are in the masters' log; a new leader finds the rest anew.
+//! and ends attempts that take too long. Only the attempts are in the masters' log; a new leader rebuilds the rest.
 //!
 //! The caller goes through these steps in each round: `find`, `list`, `end_late_attempts`, and then `next` until there is
 //! nothing more to do.
@@ -29,17 +29,18 @@ const CONSIDERED_MAX: usize = 1024;
 const PROPOSALS_MAX: usize = 64;
 /// Number of chunks that the walk over all chunks examines at a time.
 const WALKED_MAX: usize = 4096;
-/// The number of stores times that of the chunks that the walk finds at a time. The plan for each looks at all stores.
+/// Bounds the work of one step of the walk: chunks found times stores, since planning each chunk examines all
+/// stores.
 const WALK_EFFORT: usize = 1 << 16;
 /// Time between two steps of the walk, unless the last one has led to moves.
 const WALK_EVERY: Span = Span::from_ms(500);
 
-/// The times of repairs. The simulator uses shorter ones than the masters.
+/// Timeouts and intervals of repairs. The simulator uses shorter ones than the masters.
 #[derive(Clone, Copy, Debug)]
 pub struct RepairTimes {
     /// The replicas of a store that has been down for longer are replaced.
     pub dead_after: Span,
-    /// The same for strips, as long as their chunk would survive another loss.
+    /// Like `dead_after`, for strips whose chunk would survive another loss.
     pub strips_dead_after: Span,
     /// An attempt that takes longer is ended. So is a move that no store has begun to copy within this time.
     pub attempt: Span,
@@ -48,7 +49,8 @@ pub struct RepairTimes {
     pub search_every: Span,
     /// A chunk that could not be repaired is considered again after this time.
     pub again: Span,
-    /// The same if it only has to wait until other copies end: most chunks are small, and copied quickly.
+    /// The shorter retry delay for a chunk that only waits for other copies: most chunks are small, and
+    /// copied quickly.
     pub again_busy: Span,
 }
 
@@ -68,7 +70,6 @@ impl Default for RepairTimes {
 /// The leader's knowledge about repairs. It is not in the log, and a new leader starts without it.
 #[derive(Clone, Debug, Default)]
 pub struct Repairs {
-    /// The times that apply.
     pub times: RepairTimes,
     /// The position at which the search continues.
     cursor: RepairCursor,
@@ -86,9 +87,9 @@ pub struct Repairs {
     began: BTreeMap<(ChunkHandle, u64), Time>,
     /// Chunks that could not be repaired, and when to consider them again.
     later: BTreeMap<ChunkHandle, Time>,
-    /// The chunks that administrators are told of.
+    /// The flawed chunks, for `cairn admin repair`.
     flawed: BTreeMap<ChunkHandle, Waiting>,
-    /// When these were last examined again, and listed for administrators.
+    /// When `flawed` was last rechecked and listed.
     listed: Option<Time>,
     round: Round,
 }
@@ -101,7 +102,7 @@ struct WatchedStores {
     view: Option<StoreView>,
     /// The stores that would count as dead without their maintenance.
     excused: BTreeSet<StoreId>,
-    /// The chunks for which these do count as dead, because writers wait.
+    /// The chunks with blocked writers. For these, the stores in maintenance do count as dead.
     awaited: BTreeSet<ChunkHandle>,
 }
 
@@ -121,14 +122,14 @@ impl WatchedStores {
     }
 }
 
-/// The walk over all chunks, for the flaws that can wait.
+/// The background scan of all chunks for flaws that are not urgent.
 #[derive(Clone, Debug, Default)]
 struct Walk {
     /// The last chunk that was examined.
     at: ChunkHandle,
-    /// When the next ones are examined.
+    /// When the next batch of chunks is examined.
     due: Time,
-    /// No such step begins before this time, since urgent ones need the disks.
+    /// The scan starts no copies before this time, since urgent repairs need the disks.
     held_until: Time,
     /// The chunks that were found and not considered yet, the most urgent last.
     found: Vec<QueuedChunk>,
@@ -145,16 +146,16 @@ struct Round {
     under_way_max: usize,
 }
 
-/// A chunk that waits for its step.
+/// A chunk in the repair queue, ordered by the urgency of its flaw.
 pub type QueuedChunk = (Flaw, ChunkHandle);
 
 /// A chunk with a flaw.
 #[derive(Clone, Debug)]
 struct Waiting {
-    /// When this leader first saw that.
+    /// When this leader first saw the flaw.
     since: Time,
     flaw: Flaw,
-    /// The reason why its step waits; empty if it does not.
+    /// Why the repair is blocked; empty if it is not.
     why: &'static str,
 }
 
@@ -212,7 +213,7 @@ impl Repairs {
         self.stores.excused = long_down.map(|(id, _)| *id).filter(|id| !dead.contains(id)).collect();
         self.enqueue_awaited(state);
         if dead != self.stores.known.dead {
-            // Other chunks may be more urgent now.
+            // Restart the search, since other chunks may be more urgent now.
             (self.cursor, self.found_nothing) = (RepairCursor::default(), None);
             self.stores.known.dead = dead;
         }
@@ -227,7 +228,8 @@ impl Repairs {
         }
     }
 
-    /// A maintenance saves copies, but must not hold writers up.
+    /// Queues the chunks whose writers are blocked by a store in maintenance. A maintenance avoids copies,
+    /// but must not stall writes.
     fn enqueue_awaited(&mut self, state: &Metadata) {
         let WatchedStores { excused, awaited, .. } = &mut self.stores;
         let is_excused =
@@ -255,7 +257,7 @@ impl Repairs {
         }
     }
 
-    /// Adds a chunk to the list for administrators. Flaws that can wait leave the room to the others.
+    /// Adds a chunk to the list for administrators. Most of the list's capacity is reserved for urgent flaws.
     fn note(&mut self, now: Time, (flaw, handle): QueuedChunk) {
         if let Some(waiting) = self.flawed.get_mut(&handle) {
             waiting.flaw = flaw;
@@ -264,12 +266,12 @@ impl Repairs {
         }
     }
 
-    /// Learns the time by which files get their change times. It decides which files are cold.
+    /// Sets the wall clock time, which decides which files are cold.
     pub fn set_wall_clock(&mut self, wall_ns: i64) {
         self.stores.known.wall_ns = wall_ns;
     }
 
-    /// Learns which stores can get strips, and which chunks have to wait, and for which ones writers wait.
+    /// Updates which stores support strips, which rebuilds are paused, and which chunks have blocked writers.
     pub fn on_news(&mut self, news: &StripNews) {
         let known = &mut self.stores.known;
         known.able.clone_from(&news.able);
@@ -305,7 +307,8 @@ impl Repairs {
             self.flawed.retain(|handle, waiting| {
                 let is_built = state.jobs.get(handle).is_some_and(|job| job.rebuilder().is_some());
                 let stays = |flaw| match flaw {
-                    // These are found again if they can move. If not, health tells of the crowded ones.
+                    // The scan finds these chunks again once they can move. Until then, the health report
+                    // shows crowded racks.
                     Flaw::Unbalanced => false,
                     Flaw::Crowded | Flaw::WrongLabel => {
                         waiting.flaw == Flaw::WrongLabel && !waiting.why.is_empty()
@@ -337,7 +340,7 @@ impl Repairs {
         (waiting.into_iter().map(item).collect(), count)
     }
 
-    /// Commands that end the attempts that have taken too long, or whose source or target is down, and the marks that no store
+    /// Commands that end the attempts that have taken too long, or whose source or target is down, and the moves that no store
     /// has begun to copy within that time.
     pub fn end_late_attempts(&mut self, now: Time, state: &Metadata) -> Vec<Command> {
         let attempts: BTreeSet<(ChunkHandle, u64)> =
@@ -370,7 +373,7 @@ impl Repairs {
             return NextRepair::Nothing;
         }
         let urgent = if considers > 0 { self.queue.pop_first() } else { None };
-        // The last attempts are left to urgent flaws.
+        // A quarter of the concurrent attempts is reserved for urgent flaws.
         let has_room =
             now >= self.walk.held_until && state.repairs.tables().repairs.len() < under_way_max / 4 * 3;
         let Some((_, handle)) = urgent.or_else(|| self.walk.found.pop_if(|_| has_room)) else {
@@ -413,7 +416,7 @@ impl Repairs {
         NextRepair::Skip
     }
 
-    /// The masters have replied to the command that was proposed for a chunk.
+    /// Handles the reply to the command that was proposed for a chunk.
     pub fn on_reply(&mut self, now: Time, chunk: QueuedChunk, reply: &Reply) {
         self.stores.view = None;
         match reply {
@@ -431,7 +434,7 @@ impl Repairs {
         }
     }
 
-    /// Considers a chunk again at this time.
+    /// Postpones a chunk's repair, and records the reason.
     fn wait(&mut self, handle: ChunkHandle, until: Time, why: &'static str) {
         self.later.insert(handle, until);
         if let Some(waiting) = self.flawed.get_mut(&handle) {

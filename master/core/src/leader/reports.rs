@@ -1,5 +1,5 @@
-//! Reports about replicas that do not work: which of them leave their chunk. Stores and clients report what they see,
-//! and the leading master compares that with what it has heard itself.
+//! Decides which replicas to remove from a chunk, by comparing the failure reports of stores and clients with
+//! the heartbeats that the leader has received.
 
 use super::Leadership;
 use crate::planner::{Planner, StoreView};
@@ -14,13 +14,12 @@ use std::collections::BTreeSet;
 pub struct ReplicaReport {
     /// The primary.
     pub reporter: StoreId,
-    /// The chunk.
     pub handle: ChunkHandle,
-    /// The epoch in which it is the primary.
+    /// The epoch in which the reporter is the primary.
     pub epoch: Epoch,
-    /// The replicas.
+    /// The replicas that seem to fail.
     pub suspects: Vec<StoreId>,
-    /// How they fail.
+    /// Whether the replicas are silent or slow.
     pub what: FailureReport,
 }
 
@@ -29,7 +28,7 @@ pub struct ReplicaReport {
 pub struct Judgement {
     /// Stores that have to be marked as suspected in the log, before the decision is carried out.
     pub suspect: Vec<StoreId>,
-    /// The answer to the primary, or the entry of the log that leads to it. A refusal means that it has to ask again.
+    /// The reply to the primary, or the command that produces it. After a refusal, the primary retries.
     pub decision: Answer<Decision>,
 }
 
@@ -47,7 +46,7 @@ impl AwaitedChunks {
         }
     }
 
-    /// Those since the last call.
+    /// Takes the chunks that were added since the last call.
     pub(super) fn take(&mut self) -> BTreeSet<ChunkHandle> {
         std::mem::take(&mut self.0)
     }
@@ -80,7 +79,8 @@ impl Leadership {
         Judgement { suspect: verdict.suspect, decision }
     }
 
-    /// A client cannot reach a chunk's primary. If the primary is silent here, too, another replica takes its place.
+    /// Handles a client's report that a primary is unreachable. If the leader misses its heartbeats, too,
+    /// another replica becomes the primary.
     ///
     /// # Errors
     /// The chunk does not exist, or is lost.
@@ -107,10 +107,10 @@ impl Leadership {
         }))
     }
 
-    /// A replica is corrupt: its own store reports it (`by_itself`), or somebody has compared it with the others. It is
-    /// removed only if enough of the others were heard of just now. If its own store reports it, that must also have
-    /// continued for longer than a dead store could seem live. If too few others are there, but at least one, another
-    /// replica is added first. `corrupt` contains the stores that report their replicas of this chunk as corrupt.
+    /// Handles a corrupt replica, reported by its own store (`by_itself`) or by an audit. The replica is
+    /// removed only if enough other replicas are live. A store's own report must also have lasted longer than
+    /// a dead store could seem live. With too few other replicas, but at least one, a new replica is added
+    /// first. `corrupt` contains all stores that report this chunk as corrupt.
     ///
     /// # Errors
     /// The replica stays for now.
@@ -137,7 +137,7 @@ impl Leadership {
         let is_live = |id: &StoreId| self.leases.liveness(now, state, *id) == StoreLiveness::Live;
         let live: Vec<StoreId> =
             config.members.iter().copied().filter(|m| *m != store && is_live(m)).collect();
-        // If all are corrupt, this one may have the only good copy of some bytes.
+        // If all replicas are corrupt, the reported one may have the only good copy of some bytes.
         let sound: Vec<StoreId> = live.iter().copied().filter(|id| !corrupt.contains(id)).collect();
         let want = state.chunk(handle).map_or(0, |chunk| chunk.want as usize);
         let is_enough = live.len() >= MIN_REPLICAS.min(want);
@@ -165,7 +165,7 @@ fn replace_corrupt(
     if chunk.primary == corrupt {
         return Ok(Command::Reconfigure { handle, epoch, remove: vec![], primary: sound.first().copied() });
     }
-    // A new replica waits for those that are down.
+    // A new replica cannot join while an existing one is down.
     let can_be_copied = sound.contains(&chunk.primary) && members.iter().all(|m| state.stores.is_up(*m));
     let has_target =
         || Planner::new(state, &StoreView::of(state, BTreeSet::new())).can_replace(handle, corrupt);

@@ -9,7 +9,7 @@ use common::{Code, Principal, Refusal, ServerId, StoreId};
 use std::collections::BTreeSet;
 use std::fmt::Display;
 
-/// A reason names at most so many servers.
+/// Maximum number of servers named in an explanation.
 const NAMED_MAX: usize = 5;
 
 /// The cluster at one moment, as its leader sees it.
@@ -20,7 +20,7 @@ pub struct Stops {
     now_ns: u64,
 }
 
-/// Says that these servers are away.
+/// The phrase that lists these servers as unavailable.
 fn are_away(servers: impl Iterator<Item = impl Display>) -> String {
     let names: Vec<String> = servers.take(NAMED_MAX).map(|server| server.to_string()).collect();
     format!(
@@ -31,7 +31,7 @@ fn are_away(servers: impl Iterator<Item = impl Display>) -> String {
 }
 
 impl Stops {
-    /// `live` has the stores that were heard of just now, and `now_ns` is the log's time.
+    /// `live` has the stores with a recent heartbeat, and `now_ns` is the log's time.
     pub fn new(state: Metadata, live: BTreeSet<StoreId>, masters: Members, now_ns: u64) -> Stops {
         Stops { state, live, masters, now_ns }
     }
@@ -50,7 +50,7 @@ impl Stops {
         self.announced().find(|(other, _)| *other == who).map_or(0, |(_, ms)| ms)
     }
 
-    /// The verdicts on all that are in maintenance.
+    /// The verdicts on all servers that are in maintenance.
     pub fn all(&self) -> Answer<Vec<StopVerdict>> {
         self.announced().map(|(who, _)| self.verdict(who)).collect()
     }

@@ -1,4 +1,4 @@
-//! Requests of stores about coded chunks. The leader decides them, since only it knows which stores know strips.
+//! Requests of stores about coded chunks. The leader decides them, since only it knows which stores support erasure coding.
 
 use super::Leadership;
 use crate::planner::forms::{Fill, Lack};
@@ -12,16 +12,17 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Maximum number of failures that are kept until the next round of conversions.
 const FAILURES_MAX: usize = 4096;
 
-/// Time without a rebuild after one that lacked the right data or the space. Another store may have returned by then.
+/// Backoff after a rebuild has failed for damaged data or lack of space. Another store may have returned by
+/// then.
 const REBUILD_PAUSE: Span = Span::from_ms(10_000);
 
-/// For this long it is remembered that a job has found too many strips damaged. It outlasts `REBUILD_PAUSE`.
+/// How long the leader remembers that a job found too many damaged strips. Longer than `REBUILD_PAUSE`.
 const DAMAGE_KNOWN: Span = Span::from_ms(60_000);
 
-/// The jobs that stores have given up.
+/// The coding jobs that stores have reported as failed.
 #[derive(Clone, Debug, Default)]
 pub(super) struct FailedJobs {
-    /// Those since the last round of conversions.
+    /// The failures since the last round of conversions.
     news: Vec<(ChunkHandle, JobFailure)>,
     /// The chunks whose strips are not rebuilt, and until when.
     paused: BTreeMap<ChunkHandle, Time>,
@@ -43,14 +44,14 @@ impl FailedJobs {
     }
 }
 
-/// What the leader has heard from stores, for a round of repairs and conversions.
+/// The stores' recent reports, as input to a round of repairs and conversions.
 #[derive(Clone, Debug, Default)]
 pub struct StripNews {
-    /// The stores with a lease that know strips.
+    /// The stores with a lease that support erasure coding.
     pub able: BTreeSet<StoreId>,
-    /// The stores with a lease that also code what a truncation has removed.
+    /// The stores with a lease whose build keeps truncated data, and would include it in strips.
     pub untrimmed: BTreeSet<StoreId>,
-    /// The jobs that stores have given up since the last round.
+    /// The jobs that have failed since the last round.
     pub failures: Vec<(ChunkHandle, JobFailure)>,
     /// The chunks whose last job has recently failed for lack of sound strips or of space.
     pub paused: BTreeSet<ChunkHandle>,
@@ -61,7 +62,7 @@ pub struct StripNews {
 }
 
 impl Leadership {
-    /// What has been heard since the last call.
+    /// Collects the stores' reports since the last call.
     pub fn strip_news(&mut self, now: Time, state: &Metadata) -> StripNews {
         let FailedJobs { news, paused, damaged } = &mut self.failed_jobs;
         paused.retain(|_, until| now < *until);
@@ -120,7 +121,8 @@ impl Leadership {
             Planner::new(state, &StoreView::of(state, able)).stores_for_replicas(handle, Fill::Ordinary)
         };
         let Ok(stores) = among(self.leases.know_strips(state)) else {
-            // A new leader has not heard yet which stores know strips.
+            // A new leader may not know yet which stores support strips. If others would do, let the caller
+            // retry.
             let all = state.all_stores().map(|(id, _)| id).collect();
             let code = match among(all) {
                 Ok(_) | Err(Lack::Turn) => Code::Busy,

@@ -1,12 +1,12 @@
-//! When the leading master writes to the log that a store is suspected, or no longer. Who is suspected is decided by
-//! the [`FailureDetector`].
+//! Decides when the leader logs that a store is suspected, or no longer is. The [`FailureDetector`] decides
+//! which stores are.
 
 use super::ReplicaReport;
 use crate::{Answer, FailureDetector, Metadata, StoreLiveness, Verdict, require};
 use common::{Code, SessionId, Span, StoreId, Time};
 use std::collections::BTreeMap;
 
-/// If an entry of the log takes longer, no majority of the masters is there to write it.
+/// A proposal that is not committed within this time is assumed to lack a quorum.
 pub const PROPOSAL_LIMIT: Span = Span::from_ms(3000);
 
 /// The stores that are suspected, as this leader knows it, and as it has written it to the log.

@@ -9,17 +9,17 @@ use common::{Code, Feature, FileId, Refusal};
 
 /// The extended attribute with the access control list of an inode itself.
 const ACCESS: &[u8] = ACL_XATTRS[0];
-/// The one with the default list of a directory, which new inodes in it inherit.
+/// The extended attribute with a directory's default ACL, which new inodes inherit.
 const DEFAULT: &[u8] = ACL_XATTRS[1];
-/// Which lists an inode has, as in `Attr::device`.
+/// Bits for the ACLs that an inode has, as encoded in `Attr::device`.
 pub(crate) fn flags(extra: Option<&Extra>) -> u32 {
     let has = |name: &[u8]| extra.is_some_and(|extra| extra.xattrs.iter().any(|(known, _)| known == name));
     (0..).zip(ACL_XATTRS).map(|(bit, name)| u32::from(has(name)) << bit).sum()
 }
 
 impl Metadata {
-    /// An attribute is about to be set. If it is an access list, the permission bits follow it. Returns whether it needs
-    /// to be stored.
+    /// Validates an extended attribute that is an ACL, and updates the permission bits from an access ACL.
+    /// Returns whether the attribute needs to be stored.
     pub(crate) fn on_xattr(&mut self, id: FileId, name: &[u8], value: &[u8]) -> Answer<bool> {
         if !self.rules.has(Feature::Acls) || !ACL_XATTRS.contains(&name) {
             return Ok(true);
@@ -34,7 +34,7 @@ impl Metadata {
         Ok(acl.names_others())
     }
 
-    /// The permission bits of an inode have changed: its list follows them.
+    /// Updates an inode's ACL after its permission bits have changed.
     pub(crate) fn on_mode(&mut self, id: FileId) {
         if self.rules.has(Feature::Acls)
             && let Some(mut acl) = self.acl(id, ACCESS)
@@ -44,7 +44,7 @@ impl Metadata {
         }
     }
 
-    /// Gives a new inode the lists that its directory has for it. They can only take permissions away.
+    /// Applies the directory's default ACL to a new inode. That can only clear permission bits.
     pub(crate) fn inherit_acl(&mut self, parent: FileId, id: FileId) {
         if !self.rules.has(Feature::Acls) {
             return;

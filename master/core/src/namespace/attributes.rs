@@ -8,7 +8,6 @@ use common::wire::client_master::{MasterReply, Policy, SetTime};
 use common::{Code, Feature, FileId, Refusal};
 
 impl Metadata {
-    /// Changes mode, owner, group, access time and modification time.
     pub(crate) fn set_attr(
         &mut self,
         id: FileId,

@@ -13,7 +13,6 @@ use common::limits::{CHUNK_BYTES_MAX, CLONE_MS, CLONES_MAX};
 use common::wire::client_master::MasterReply;
 use common::{ChunkHandle, Code, Epoch, Feature, FileId, Refusal, StoreId};
 
-/// A clone in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Cloning {
     /// The source chunk and its epoch. The clone fails in a later epoch, which has other replicas or another
@@ -23,15 +22,15 @@ pub(crate) struct Cloning {
     /// The target file, and its length: the fork is added at its end.
     pub(crate) file: FileId,
     at: u64,
-    /// The latest snapshot when the fork was named. The clone fails if there is a later one, which would
-    /// include the fork.
+    /// The latest snapshot when the clone began. The clone fails if there is a later one, which would include
+    /// the fork.
     snapshot: u64,
     /// Log time when the clone began.
     begun_ns: u64,
 }
 
 impl Metadata {
-    /// Names a fork of a chunk that is to become the next chunk of a file.
+    /// Begins a clone: assigns the handle of a fork that is to become the next chunk of `file`.
     pub(crate) fn begin_clone(
         &mut self,
         of: ChunkHandle,

@@ -45,7 +45,8 @@ impl Metadata {
         self.opened(id)
     }
 
-    /// Creates the file of a put to a path. A writer that announces a length, even 0, renews the file.
+    /// Creates the unnamed file for a put to `path`. A writer that announces a length, even 0, must keep the
+    /// file alive by renewals.
     pub(crate) fn begin_put(
         &mut self,
         path: &[u8],
@@ -77,8 +78,8 @@ impl Metadata {
         self.opened(id)
     }
 
-    /// Creates a file without a name, and its first chunk if one is wanted. If it cannot get that, the file
-    /// is removed again; and its policy, if that was new, too.
+    /// Creates an unnamed file, and its first chunk if requested. If the chunk is refused, the file and any
+    /// newly interned policy are removed again.
     fn new_file_with_chunk(
         &mut self,
         mut inode: Inode,
@@ -109,8 +110,7 @@ impl Metadata {
         Ok(())
     }
 
-    /// Creates a chunk for a file, but does not add it yet. `minus` and `plus` are what the quotas count less
-    /// and more then. `near` is the client's rack.
+    /// Creates a chunk for a file if its quotas allow `demand`, but does not add it to the file yet.
     pub(super) fn next_chunk_of(
         &mut self,
         id: FileId,
@@ -192,7 +192,8 @@ impl Metadata {
         Ok(MasterReply::Attr(self.attr(file)))
     }
 
-    /// Whether a writer can have given a file this length. Only that of its last chunk is not known yet.
+    /// Whether a writer's declared length is plausible. The masters know the lengths of all chunks but the
+    /// last.
     pub(crate) fn may_have_length(&self, file: FileId, length: u64) -> bool {
         match self.tree.last_part(file) {
             Some((hole, start)) if self.rules.has(Feature::LongHoles) && hole.handle == ChunkHandle::HOLE => {
@@ -203,7 +204,7 @@ impl Metadata {
         }
     }
 
-    /// Seals the last chunk of a file so that the file has this length, which it may have.
+    /// Seals the last chunk so that the file has this length. The caller has checked `may_have_length`.
     pub(crate) fn declare_length(&mut self, file: FileId, length: u64) {
         if let Some((last, start)) =
             self.tree.last_part(file).filter(|(last, _)| last.handle != ChunkHandle::HOLE)
@@ -212,8 +213,8 @@ impl Metadata {
         }
     }
 
-    /// Gives a file the owner, mode and extended attributes of the one whose contents it replaces. As after a
-    /// write(2), a program gets no rights of others with contents that are not theirs, unless root wrote them.
+    /// Gives a file the owner, mode and extended attributes of the file that it replaces. As with write(2),
+    /// the setuid and setgid bits are cleared unless the writer is root.
     fn take_attributes(&mut self, file: FileId, old: FileId, writer: Owner) {
         const SET_ID_BITS: u16 = 0o6000;
         let Inode { uid, gid, .. } = self.tree.inodes[&old];
@@ -311,7 +312,7 @@ impl Metadata {
         Ok(MasterReply::Done)
     }
 
-    /// An open chunk has at least `length` bytes. Returns its file if that was not known.
+    /// Raises the recorded length of an open chunk to `length`. Returns the chunk's file if the length grew.
     pub(crate) fn grow(&mut self, handle: ChunkHandle, length: u64) -> Answer<Option<FileId>> {
         let chunk = self.chunks.find(handle)?;
         let file = chunk.file;
@@ -352,8 +353,8 @@ impl Metadata {
             (last_length, last.filter(|last| last.handle != ChunkHandle::HOLE))
         {
             self.record_truncation(last.handle);
-            // Snapshots from when this chunk was open take the length from it. Until it is forked, it keeps
-            // that.
+            // Snapshots taken while the chunk was open read its length from the chunk record, so keep that
+            // until the chunk is forked.
             if !self.is_needed(last.handle) {
                 self.chunks.change(last.handle, |chunk| chunk.length = last_length);
             }
@@ -374,7 +375,7 @@ impl Metadata {
     ) {
         self.tree.put_file(id, inode);
         self.tree.touch(id, now, now);
-        // A writer that gives up empties its file.
+        // A writer aborts a put by emptying its file.
         self.ledger.forget_put(id);
         self.drop_description(id);
         for handle in lost.into_iter().filter(|handle| *handle != ChunkHandle::HOLE) {
@@ -410,7 +411,7 @@ impl Metadata {
     ) -> Answer<MasterReply> {
         let file = self.tree.file(id).ok_or(Code::NoSuchFileId)?;
         let has: Vec<ChunkHandle> = file.parts().iter().map(|part| part.handle).collect();
-        // A hole does not tell which chunks the client knows.
+        // A trailing hole has no handle, so it cannot prove that the client knows all chunks.
         let takes_several = self.rules.has(Feature::EmptySeveralChunks) && last != Some(ChunkHandle::HOLE);
         if has.last() != last.as_ref() || has.len() > 1 && !takes_several {
             return Err(Refusal::new(Code::WrongChunkIndex, format!("the file has {} chunks", has.len())));
@@ -419,7 +420,7 @@ impl Metadata {
         let last = last.filter(|handle| *handle != ChunkHandle::HOLE);
         require_sealed(last.is_none_or(|handle| self.chunks[&handle].sealed || !self.is_needed(handle)))?;
         let totals = (Totals::of_bytes(length), Totals::CHUNK);
-        // A program that replaces the contents of a file gives up a chunk for the one that it gets.
+        // Replacing a file's contents frees at least one chunk, so the new chunk may use the stores' reserve.
         let may_use_reserve = self.rules.has(Feature::EmptyUsesReserve)
             && has.iter().any(|handle| *handle != ChunkHandle::HOLE);
         let add = |chunk| match self.next_chunk_of(id, totals, chunk, Room::Ordinary) {

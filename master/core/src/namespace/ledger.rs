@@ -1,4 +1,4 @@
-//! The ledger says whose bytes those are that have no name. What has one counts in the totals of its directories.
+//! The ledger attributes unnamed and deleted files to quotas. Named files count in the totals of its directories.
 //!
 //! An inode is *charged* to the quotas that apply to it when it loses its last name, or when a put begins. The charge of a
 //! directory covers the tree below it. Without a quota there is no charge, and so no memory for one.
@@ -36,7 +36,7 @@ impl Metadata {
         })
     }
 
-    /// The same for a new charge.
+    /// The quotas to which a new charge in this directory goes. Empty before `Feature::Ledger`.
     pub(crate) fn quotas_to_charge(&self, directory: FileId) -> Box<[FileId]> {
         match self.rules.has(Feature::Ledger) && !self.quotas.is_empty() {
             true => self.quotas_above(directory).collect(),
@@ -64,7 +64,7 @@ impl Metadata {
         }
     }
 
-    /// An inode without a name is about to get one.
+    /// Removes the records of an unnamed inode that is about to get a name.
     pub(crate) fn end_namelessness(&mut self, id: FileId) {
         self.unnamed.remove(id);
         self.homes.remove(&id);
@@ -81,7 +81,7 @@ impl Metadata {
         let changed = self.tree.changed.iter().map(|(id, _)| *id).chain(reweighed);
         touched.extend(changed.filter(|id| self.ledger.charge(*id).is_some()));
         while let Some(top) = touched.pop_first() {
-            // An open file can leave its tree while that is taken apart, or by another name.
+            // An open file can leave its deleted tree, when the tree is purged or through another hard link.
             for (file, at_ns) in self.ledger.reports_in(top).collect::<Vec<_>>() {
                 let now = self.tree.inodes.contains_key(&file).then(|| self.tree.top_of(file));
                 if now != Some(top) {
@@ -118,7 +118,7 @@ impl Metadata {
         }
     }
 
-    /// Panics if the sums differ from those that a master computes from an image.
+    /// Panics if the sums differ from those that a master computes from a Raft snapshot.
     pub(crate) fn check_ledger(&self) {
         assert_eq!(self.tree.attribute_totals, AttributeTotals::of(&self.tree), "wrong totals of attributes");
         let mut anew = self.clone();

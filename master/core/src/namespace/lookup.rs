@@ -91,7 +91,7 @@ impl Metadata {
         })
     }
 
-    /// For a file, this adds its last chunk, if that is open or the only one.
+    /// A reply with the attributes and, for a file, its last chunk if that is open or the only one.
     pub(crate) fn attr_and_chunk(&self, attr: Attr) -> MasterReply {
         let chunk = self.last_chunk(&attr);
         MasterReply::AttrAndChunk { attr, chunk }
@@ -111,7 +111,7 @@ impl Metadata {
         Ok(MasterReply::Entries { entries, more })
     }
 
-    /// The same, with the last chunk of each file, and whether each entry has extended attributes.
+    /// Like `list`, with the last chunk of each file, and whether each entry has extended attributes.
     pub fn list_plus(&self, path: &[u8], after: &[u8], limit: u32) -> Answer<MasterReply> {
         let entry = |name: &[u8], attr: Attr| {
             let chunk = self.last_chunk(&attr);

@@ -1,4 +1,5 @@
-//! Answers for administrators that go through whole directories. So the leader asks a clone of the state, on another thread.
+//! Administrative queries that scan whole directories. The leader runs them on a clone of the state, on
+//! another thread.
 
 use crate::{Answer, Metadata, page};
 use common::FileId;
@@ -24,7 +25,7 @@ pub fn largest_entries(state: &Metadata, path: &[u8], limit: u32) -> Answer<Vec<
     Ok(largest.into_sorted_vec().into_iter().map(entry).collect())
 }
 
-/// The paths of those of these directories that have one.
+/// The paths of these directories. Deleted directories are left out.
 pub fn paths_of_directories(state: &Metadata, mut directories: Vec<FileId>) -> Vec<(FileId, Vec<u8>)> {
     directories.truncate(LIST_PAGE_MAX as usize);
     directories.retain(|id| state.tree.inodes.contains_key(id) && state.tree.is_directory(*id));

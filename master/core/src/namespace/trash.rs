@@ -1,4 +1,4 @@
-//! The trash, and the end of all that has expired. It is deleted in bounded steps.
+//! The trash, and the deletion of everything that has expired, in bounded steps.
 
 use crate::namespace::unnamed::UnnamedReason;
 use crate::tree::inode::{Body, NOWHERE};
@@ -14,8 +14,8 @@ use imbl::{OrdMap, OrdSet};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-/// How many deletions above each other are searched for a path. `rm -r` on a mount deletes a directory after what is
-/// in it, so a deep tree has many.
+/// Maximum number of separately deleted ancestors that are followed to reconstruct a path. `rm -r` on a mount
+/// deletes each directory on its own, so a deep tree has many.
 const DELETIONS_MAX: usize = 100;
 
 /// An entry of the trash: the log time of the deletion, and the inode.
@@ -24,15 +24,15 @@ pub(crate) type TrashKey = (u64, FileId);
 /// A deleted file or tree, or one of a file's names.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Trashed {
-    /// The path it had; empty if it cannot be restored.
+    /// The path before the deletion; empty if the entry cannot be restored.
     pub(crate) path: Vec<u8>,
     /// Wall clock at its deletion, nanoseconds since 1970.
     pub(crate) deleted_ns: i64,
 }
 
 impl Trashed {
-    /// The path that it had, from the root. A path that starts at an inode is completed, if that has a path
-    /// now.
+    /// The absolute path before the deletion. A path that starts at an inode is completed with `path_of`, if
+    /// possible.
     fn path_before(&self, mut path_of: impl FnMut(FileId) -> Option<Vec<u8>>) -> Vec<u8> {
         let told = Route::of(&self.path).ok();
         let above = told.as_ref().and_then(|route| path_of(route.from));
@@ -46,16 +46,17 @@ impl Trashed {
     }
 }
 
-/// What was deleted, and is not gone yet.
+/// Deleted files and trees that are not purged yet.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Trash {
-    /// By the log time of the deletion. What has the time 0 is only marked for deletion.
+    /// Ordered by the log time of the deletion. Time 0 marks an inode that is to be purged, and cannot be
+    /// restored.
     entries: OrdMap<(u64, FileId), Trashed>,
     by_file: OrdMap<(FileId, u64), ()>,
     /// The nearest directory that had a quota, for the entries that were deleted below one.
     quotas: OrdMap<TrashKey, FileId>,
     by_quota: OrdSet<(FileId, TrashKey)>,
-    /// The number of entries of each such directory.
+    /// The number of entries for each directory with a quota.
     counts: OrdMap<FileId, u64>,
     /// Trash from before this log time cannot be restored. `Metadata::trash_before` says when it is deleted.
     emptied_ns: u64,
@@ -92,7 +93,7 @@ impl Trash {
         Some(quota)
     }
 
-    /// Adds an entry that belongs to no quota yet to the trash of one.
+    /// Assigns an entry that has no quota yet to a quota's trash.
     pub fn set_quota(&mut self, key: TrashKey, quota: Option<FileId>) {
         if let Some(quota) = quota {
             self.quotas.insert(key, quota);
@@ -118,7 +119,7 @@ impl Trash {
         self.counts.get(&quota).copied().unwrap_or(0)
     }
 
-    /// The entries of such a directory, oldest first.
+    /// The entries in a quota's trash, oldest first.
     pub fn entries_of(&self, quota: FileId) -> impl Iterator<Item = TrashKey> {
         let rest = self.by_quota.range((quota, (0, FileId(0)))..);
         rest.take_while(move |(of, _)| *of == quota).map(|(_, key)| *key)
@@ -157,7 +158,7 @@ impl Trash {
         self.put((0, file), Trashed { path: vec![], deleted_ns: 0 });
     }
 
-    /// What can be restored, oldest first, after this entry. That excludes inodes that are marked for
+    /// The restorable entries, oldest first, after this entry. That excludes inodes that are marked for
     /// deletion (time 0), and trash from before the trash was last emptied.
     fn visible(&self, after: (u64, FileId)) -> impl DoubleEndedIterator<Item = (&(u64, FileId), &Trashed)> {
         let from = after.max((self.emptied_ns.max(1) - 1, FileId(u64::MAX)));
@@ -165,13 +166,13 @@ impl Trash {
         visible.filter(|(_, t)| !t.path.is_empty())
     }
 
-    /// After a recovery, what was deleted stays in the trash for its full time: it may have been restored
-    /// since.
+    /// Restarts the retention period of all entries after a recovery, since users may have restored them
+    /// after the recovered state.
     pub fn renew(&mut self, clock_ns: u64) {
         let from = (self.emptied_ns.max(1), FileId(0));
         let visible: Vec<_> =
             self.entries.range(from..).map(|(key, trashed)| (*key, trashed.clone())).collect();
-        // They keep their order, by which the newest entry of a name is found.
+        // Keep the entries' order, by which the newest entry for a path is found.
         let times = clock_ns.saturating_sub(visible.len() as u64)..;
         let quotas: Vec<_> = visible.iter().map(|(key, _)| self.take(*key)).collect();
         for (((key, trashed), quota), at) in visible.into_iter().zip(quotas).zip(times) {
@@ -214,8 +215,8 @@ impl Trash {
 }
 
 impl Metadata {
-    /// Clients have these files open: those without a name are kept for longer. The masters have no list of open files, since
-    /// each `open` and `close` would be an entry of their log.
+    /// Keeps the deleted files that a client reports as open for longer. The masters have no list of open
+    /// files, since each `open` and `close` would need a log entry.
     pub(crate) fn keep_orphans(&mut self, files: &[FileId]) {
         for file in self.orphans_among(files) {
             match self.unnamed.contains(file) {
@@ -228,9 +229,9 @@ impl Metadata {
         }
     }
 
-    /// Those of these files that exist, and have no name or only names in deleted trees.
+    /// Selects the files that exist, but have no name or only names in deleted trees.
     pub fn orphans_among(&self, files: &[FileId]) -> Vec<FileId> {
-        // A request can name a file again and again, and a file can have thousands of names in one deep directory.
+        // Memoize: a request can repeat a file, and a file can have thousands of names in one deep directory.
         let (mut orphans, mut live) = (BTreeMap::new(), BTreeMap::new());
         let mut counts = |parent: FileId| {
             !self.rules.has(Feature::TrashGrace)
@@ -282,7 +283,7 @@ impl Metadata {
         }
     }
 
-    /// Has a file that `Unnamed` keeps deleted at the next opportunity.
+    /// Marks an unnamed file for deletion at the next opportunity.
     pub(crate) fn discard_unnamed(&mut self, file: FileId) {
         self.unnamed.remove(file);
         self.trash.mark_for_deletion(file);
@@ -290,7 +291,7 @@ impl Metadata {
         self.ledger.touch(file);
     }
 
-    /// Ends an entry of the trash before its time, if it is still there.
+    /// Expires a trash entry early, if it still exists.
     pub(super) fn end_trashed(&mut self, key: TrashKey) {
         if self.trash.entries.contains_key(&key) {
             if !self.is_spare_name(key) {
@@ -415,7 +416,8 @@ impl Metadata {
             _ => {}
         }
         self.trash.take(key);
-        // Another of its names may have been in a directory that is being deleted.
+        // Cancel a pending purge: another name of the file may have been in a directory that is being
+        // deleted.
         self.trash.take((0, key.1));
         self.end_namelessness(key.1);
         self.tree.link(parent, name, key.1, now);
@@ -456,7 +458,8 @@ impl Metadata {
         self.has_reclaimable_space_beside(0)
     }
 
-    /// The same without what went into the trash up to this log time (`CrowdedFinding::useless_until_ns`).
+    /// Like `has_reclaimable_space`, but ignores trash up to this log time
+    /// (`CrowdedFinding::useless_until_ns`).
     pub fn has_reclaimable_space_beside(&self, useless_until_ns: u64) -> bool {
         let in_service = self.stores.keys().copied().filter(|id| self.stores.is_up(*id));
         self.trash.entries.get_min().is_some_and(|(key, _)| key.0 == 0)
@@ -492,7 +495,7 @@ impl Metadata {
             return self.take_from_trash((at, file));
         }
         if self.unnamed.contains(file) {
-            // A client has it open. It is deleted when none has.
+            // A client has the file open, so its deletion waits until it is closed.
             self.take_from_trash((at, file));
             return self.unnamed.put(file, self.clock_ns, UnnamedReason::Open);
         }
@@ -527,7 +530,6 @@ impl Metadata {
         self.forget_home(file);
     }
 
-    /// The number of entries in the trash.
     pub fn trash_count(&self) -> u64 {
         self.trash.entries.len() as u64
     }

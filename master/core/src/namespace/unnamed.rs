@@ -17,8 +17,8 @@ pub fn open_before(now_ns: u64, is_space_needed: bool) -> u64 {
     now_ns.saturating_sub(ms * 1_000_000)
 }
 
-/// Each mount has had the time to ask that its open files are kept, if they were deleted before the returned log time.
-/// `led_ms` is for how long the leader has led: mounts could not ask while there was none.
+/// The log time before which a file must have been deleted for all mounts to have had time to report it as
+/// open. `led_ms` is the age of this term: mounts could not report without a leader.
 pub fn claimed_before(now_ns: u64, led_ms: u64) -> u64 {
     let ms =
         if led_ms > ORPHAN_UNEXTENDED_FULL_MS { ORPHAN_UNEXTENDED_FULL_MS } else { ORPHAN_UNEXTENDED_MS };
@@ -28,12 +28,12 @@ pub fn claimed_before(now_ns: u64, led_ms: u64) -> u64 {
 /// Why a file without a name is kept for a while.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub(crate) enum UnnamedReason {
-    /// It has no name yet: a client is writing it.
+    /// A client is still writing the file, and will name it later.
     Upload,
-    /// It has lost its name, and a client may have it open. It can also be a tree that was deleted without the
-    /// trash, and in which a client may have files open.
+    /// The file was deleted, but a client may have it open. Also used for a tree that was deleted without the
+    /// trash.
     Open,
-    /// Like `Open`, and it is in the trash or in a deleted tree, too.
+    /// Like `Open`, for a file that is also in the trash or in a deleted tree.
     Trashed,
     /// Like `Upload`, and its writer renews it as if it were open.
     Put,
@@ -67,7 +67,7 @@ fn unextended_since(now: u64) -> u64 {
 /// them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Unnamed {
-    /// The log time of the last write or request to keep it, and why it stays.
+    /// For each file: the log time of its last write or keep-alive, and why it is kept.
     files: OrdMap<FileId, (u64, UnnamedReason)>,
     by_time: OrdMap<(Queue, u64, FileId), ()>,
 }
@@ -87,17 +87,17 @@ impl Unnamed {
         self.files.get(&file).is_some_and(|(_, why)| why.queue() != Queue::Deleted)
     }
 
-    /// Whether a file is that of a put whose writer renews it.
+    /// Whether a file belongs to a put whose writer sends renewals.
     pub fn is_put(&self, file: FileId) -> bool {
         self.is_put_before(file, u64::MAX)
     }
 
-    /// Whether a file is that of a put whose writer has last renewed it before this log time.
+    /// Whether a file belongs to a put that was last renewed before this log time.
     pub fn is_put_before(&self, file: FileId, ns: u64) -> bool {
         self.files.get(&file).is_some_and(|(at, why)| *why == UnnamedReason::Put && *at < ns)
     }
 
-    /// All such files, oldest first.
+    /// The puts that were last renewed before this log time, oldest first.
     pub fn puts_before(&self, ns: u64) -> impl Iterator<Item = FileId> {
         self.before(Queue::Puts, ns)
     }
@@ -106,7 +106,7 @@ impl Unnamed {
         self.by_time.range((queue, 0, FileId(0))..(queue, ns, FileId(0))).map(|((_, _, file), ())| *file)
     }
 
-    /// Extends the time of a file that is here.
+    /// Postpones the expiry of a file, if it is unnamed.
     pub fn keep(&mut self, file: FileId, now: u64) {
         if let Some((_, why)) = self.files.get(&file).copied() {
             self.put(file, now, why);
@@ -129,7 +129,7 @@ impl Unnamed {
         self.unextended(now).next().is_some()
     }
 
-    /// All such files.
+    /// The deleted files that no client has asked to keep.
     pub fn unextended(&self, now: u64) -> impl Iterator<Item = FileId> {
         self.before(Queue::Deleted, unextended_since(now) + 1)
     }

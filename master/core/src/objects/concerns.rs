@@ -1,8 +1,9 @@
-//! What requests about objects need from mounts: delegated directories back, and names out of their caches.
-//! A sender's own delegations are recalled, too: any directory on the way can go with a key.
+//! The effect of object requests on mounts: which delegations to recall, and which cached names to
+//! invalidate. The sender's own delegations are recalled, too, because deleting a key can remove any
+//! directory on its path.
 //!
-//! That happens before a request is carried out. So what lies outside the directory of its sender is refused
-//! first: otherwise the sender could disturb the mounts of strangers, and learn which names they have.
+//! Both happen before the request is applied, so keys outside the sender's directory are refused first.
+//! Otherwise the sender could disturb other tenants' mounts, and learn their file names.
 
 use super::list::{Listing, split_prefix};
 use crate::requests::keys::{UsedKey, keys_of_deletions, keys_of_put, used};
@@ -18,7 +19,7 @@ use common::{Code, FileId};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Metadata {
-    /// Refuses a question of a limited client about what lies outside its directory.
+    /// Refuses a limited client's read of objects outside its directory.
     pub(crate) fn limit_object_request(&self, by: &Limits, request: &mut MasterRequest) -> Answer<()> {
         match &*request {
             MasterRequest::ListObjects(list) | MasterRequest::ListObjectsPlus(list) => {
@@ -37,7 +38,8 @@ impl Metadata {
         }
     }
 
-    /// The same for a change. One key outside refuses all deletions.
+    /// Refuses a limited client's change of objects outside its directory. One such key refuses a whole batch
+    /// of deletions.
     pub(crate) fn limit_object_change(
         &self,
         by: &Limits,
@@ -67,7 +69,8 @@ impl Metadata {
         })
     }
 
-    /// The first delegation on the way to these keys. Those outside the directory of an S3 key need none.
+    /// The first delegation on the paths of these keys. Keys outside the directory of the request's S3 key
+    /// are ignored.
     pub(crate) fn conflict_of_keys<'a>(
         &self,
         bucket: &BucketRef,
@@ -93,7 +96,8 @@ impl Metadata {
         }
     }
 
-    /// A listing ends before a delegated directory. That is recalled when a request begins with it.
+    /// A page ends before a delegated directory, so a listing only recalls a directory with which its page
+    /// would begin.
     pub(crate) fn conflict_of_listing(&self, request: &ListObjects) -> Option<DelegationConflict> {
         let top = (split_prefix(&request.prefix).0, Use::Enters);
         self.conflict_of_keys(&request.bucket, [top]).or_else(|| {
@@ -107,11 +111,11 @@ impl Metadata {
     }
 }
 
-/// The names that a change removes from directories which go with their last entry.
+/// The names that a change removes from implicit directories, which disappear with their last entry.
 type Removed<'a> = BTreeMap<FileId, BTreeSet<&'a [u8]>>;
 
 impl Places<'_> {
-    /// The names in these keys, and the directories that may go with them.
+    /// Adds the cache entries for these keys, and for the implicit directories that may be removed with them.
     pub fn keys<'k>(&mut self, bucket: &BucketRef, keys: impl Iterator<Item = UsedKey<'k>>) {
         let mut keys = keys.peekable();
         let Some(bucket) = keys.peek().and_then(|_| self.passed(&bucket.path)) else { return };
@@ -129,7 +133,7 @@ impl Places<'_> {
         }
     }
 
-    /// The names in a path, up to the first that is missing. Returns the inode at its end.
+    /// Adds the components of a path as traversed, up to the first missing one. Returns the inode at its end.
     fn passed(&mut self, path: &[u8]) -> Option<FileId> {
         let Route { from, names } = Route::of(path).ok()?;
         names.into_iter().try_fold(from, |directory, name| {
@@ -140,8 +144,8 @@ impl Places<'_> {
         })
     }
 
-    /// The directories that lose their last entry if the last of these names goes. Those with a quota or the
-    /// like count, too: they can lose it before the change is applied.
+    /// Adds the implicit directories that become empty if this key is removed. Directories with a quota or
+    /// other settings are included, since they can lose those before the change is applied.
     fn pruned<'k>(&mut self, bucket: FileId, names: &[&'k [u8]], removed: &mut Removed<'k>) {
         let state = self.state;
         let trail = state.trail(bucket, names);

@@ -25,7 +25,8 @@ impl Metadata {
         }
         let bucket = self.bucket(by, &request.bucket)?;
         let needs_bucket = request.deletions.iter().any(|deletion| !matches!(deletion, Deletion::Unnamed(_)));
-        // `NoRight` is left to each deletion. Otherwise its form would tell whether the bucket exists.
+        // `NoRight` is reported per deletion. Otherwise the form of the reply would reveal whether the bucket
+        // exists.
         if let Err(refusal) = self.reach(&bucket, &[], b"")
             && refusal.code == Code::NoBucket
             && needs_bucket
@@ -86,14 +87,15 @@ impl Metadata {
 
     fn delete_empty_directory(&mut self, bucket: &Bucket, name: &[u8], trash: bool, now: i64) -> Answer<()> {
         let place = self.place(bucket, name, Intent::Write)?;
-        // The name belongs to the directory above, so nobody removes the directory to which it is limited.
+        // Require access to the parent, so that no client removes the directory to which it is limited.
         self.reach(bucket, &place.names[..place.names.len() - 1], name)?;
         let directory = or_not_found(place.found().filter(|id| self.tree.is_directory(*id)), name)?;
         let uploads = self.tree.child(directory, UPLOADS.as_bytes());
         let ignored = uploads.filter(|uploads| self.entries_in(*uploads) == Some(0));
         require_at(self.entries_in(directory) == Some(ignored.is_some().into()), Code::NotEmpty, name)?;
         self.refuse_with_snapshots(directory, name)?;
-        // The paths of its objects in the trash begin at this directory, so they need its own path.
+        // The directory goes into the trash, too, because the paths of its deleted objects are relative to
+        // it.
         self.remove_key(bucket, &place, trash, now);
         self.prune(&place, place.names.len() - 1, now);
         Ok(())
@@ -105,18 +107,18 @@ impl Metadata {
         if !trash || is_part {
             return self.remove_name(place.entry(), now);
         }
-        // The path begins at the bucket, since the directories below it may go with this key.
+        // The path begins at the bucket, since the directories below it may be removed with this key.
         let (path, (parent, name)) = (entry_path(place.trail[0], place.key), place.entry());
         self.change_keys(parent, |state| state.delete_entry(parent, name, &path, now));
     }
 
-    /// Removes a name without the trash. A file stays for those who read it.
+    /// Removes a name, bypassing the trash. The file stays for a while for current readers.
     pub(super) fn remove_name(&mut self, (parent, name): (FileId, &[u8]), now: i64) {
         self.change_keys(parent, |state| state.replace_entry(parent, name, now));
     }
 
-    /// Removes the directory at this depth of a trail if it was only there for keys and has none left, and
-    /// so those above it, up to the bucket. Only the highest loses its name, however many they are.
+    /// Removes the empty implicit directory at this depth of a key's path, and the ancestors that become
+    /// empty, up to the bucket. Only the highest one is unlinked.
     pub(super) fn prune(&mut self, place: &Place, depth: usize, now: i64) {
         let goes = |at: &usize| {
             let directory = place.trail[*at];
@@ -129,7 +131,8 @@ impl Metadata {
         }
     }
 
-    /// Whether something would be lost with a directory. A client or S3 key would be locked out for ever.
+    /// Whether a directory must not be pruned, because it has settings or snapshots, or is the root of a
+    /// client or S3 key.
     fn is_configured(&self, directory: FileId) -> bool {
         self.tree.policies.get(&directory).is_some_and(|policy| *policy != Default::default())
             || self.quotas.contains_key(&directory)

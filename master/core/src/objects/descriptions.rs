@@ -1,5 +1,4 @@
-//! What describes the data of an object: its content tag, and its attributes `user.s3.*`. Other data must have
-//! neither.
+//! Clears an object's description (its content tag and `user.s3.*` attributes) when its data changes.
 //!
 //! | Change | Tag | Attributes |
 //! |---|---|---|
@@ -17,7 +16,7 @@ use common::wire::client_master::WriteReport;
 use common::{ClientId, Feature, FileId};
 
 impl Metadata {
-    /// Whether the attributes of a file in this tree have `DESCRIBED`.
+    /// Whether a file has a content tag or S3 attributes, which `Attr` flags as `DESCRIBED`.
     pub(crate) fn is_described(&self, tree: &Tree, file: FileId) -> bool {
         let mut xattrs = tree.extras.get(&file).into_iter().flat_map(|extra| &extra.xattrs);
         self.rules.has(Feature::BeginWrite)
@@ -32,14 +31,15 @@ impl Metadata {
         }
     }
 
-    /// A file gets other data now.
+    /// Clears the content tag and S3 attributes of a file whose data changes now.
     pub(crate) fn drop_description(&mut self, file: FileId) {
         if self.is_described(&self.tree, file) {
             self.describe(file, vec![], None);
         }
     }
 
-    /// A file gets other data, which a program may have written some time ago. Call this while it has its tag.
+    /// Clears the content tag and S3 attributes after a write that may have been delayed, but only if the
+    /// file still has its tag. Call this before the tag is removed.
     pub(crate) fn drop_description_of_put(&mut self, file: FileId) {
         if self.tree.tags.get(file).is_some() {
             self.drop_description(file);

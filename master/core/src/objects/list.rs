@@ -14,7 +14,8 @@ use common::{Code, FileId, Refusal};
 use std::iter::Peekable;
 use std::ops::Bound;
 
-/// How many entries one request visits, about. Few of them may be keys, and changes wait meanwhile.
+/// Approximate limit on the entries that one listing request visits. Few of them may be keys, and changes
+/// wait meanwhile.
 const VISITS_MAX: usize = 4096;
 
 /// A name, and its inode.
@@ -24,13 +25,13 @@ type Entry<'a> = (&'a [u8], FileId);
 struct Cursor<'a> {
     /// The length of the directory's key, in bytes.
     key_len: usize,
-    /// In the order of their names.
+    /// The remaining entries, in name order.
     entries: Peekable<Box<dyn Iterator<Item = Entry<'a>> + 'a>>,
-    /// Directories that wait for names which sort before their keys. The next one is the last.
+    /// A stack of directories that are held back until all names that sort before `name/` are listed.
     held: Vec<Entry<'a>>,
 }
 
-/// What an entry is to a listing.
+/// How a listing treats a directory entry.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
     File,
@@ -38,14 +39,14 @@ enum Kind {
     Hidden,
 }
 
-/// How far a request has come.
+/// The outcome of a listing request.
 pub(super) enum Listing {
     Page(ObjectPage),
-    /// Nowhere: this directory comes first, and is delegated.
+    /// No progress: the next directory is delegated, and must be recalled first.
     Delegated(FileId),
 }
 
-/// The names of the directory that contains all keys with a prefix, and the beginning of their next names.
+/// Splits a key prefix into its directory components and the partial name after the last `/`.
 pub(super) fn split_prefix(prefix: &[u8]) -> (Vec<&[u8]>, &[u8]) {
     let mut names: Vec<&[u8]> = prefix.split(|byte| *byte == b'/').collect();
     let stem = names.pop().expect("a split has a last piece");
@@ -160,7 +161,7 @@ impl Metadata {
         let entries = self.entries_from(directory, after.map_or(Bound::Included(stem), Bound::Excluded));
         let entries: Box<dyn Iterator<Item = Entry<'a>>> =
             Box::new(entries.take_while(move |(name, _)| name.starts_with(stem)));
-        // Directories with names that `after` begins with can still be due: `a/` comes after `a-b`.
+        // A directory whose name is a prefix of `after` may still have to be listed: `a/` sorts after `a-b`.
         let after = after.unwrap_or_default();
         let longest = after.iter().take(NAME_BYTES_MAX).take_while(|byte| **byte != b'/').count();
         let lengths = (stem.len().max(1)..=longest).filter(|len| after.get(*len).is_none_or(|b| *b <= b'/'));

@@ -1,4 +1,4 @@
-//! Uploads in parts: the chunks of the files in an upload's directory become one file, and no data is copied.
+//! Multipart uploads: the chunks of the files in an upload's directory become one file, and no data is copied.
 //!
 //! The snapshots that need a chunk are found through `Chunk::file`. A chunk that left a file which a snapshot
 //! holds would be deleted or overwritten while the snapshot needs it. So such parts are refused, and the
@@ -13,17 +13,17 @@ use common::wire::objects::{LEFT_OUT_MAX, Version, is_key_name};
 use common::{ChunkHandle, Code, FileId, Mutant};
 use std::collections::BTreeSet;
 
-/// The parts and chunks that one entry moves at most, so that it takes less time than lies between two
-/// heartbeats of the leader. The largest upload of S3 has 10,000 parts, and 5 TiB in up to 92,000 chunks.
+/// Limits on the parts and chunks that one log entry moves, so that applying it takes less than a Raft
+/// heartbeat interval. The largest S3 upload has 10,000 parts, and 5 TiB in up to 92,000 chunks.
 const PARTS_MAX: u64 = 10_000;
 const CHUNKS_MAX: usize = 100_000;
 
 /// Files whose chunks can become one file.
 pub(super) struct Parts {
     files: Vec<FileId>,
-    /// Their length together, in bytes.
+    /// The total length of the parts, in bytes.
     pub length: u64,
-    /// The policy of all that have data.
+    /// The file policy that all non-empty parts share.
     pub policy: Option<u32>,
 }
 
@@ -46,8 +46,8 @@ impl Metadata {
         self.prune(upload, upload.names.len() - 1, now);
     }
 
-    /// The files of an upload that are not left out, if the client has seen them as they are now, and their
-    /// chunks can leave them.
+    /// The parts of an upload, except `left_out`. Refuses unless they match the client's digest and their
+    /// chunks can be moved to another file.
     pub(super) fn movable_parts(&self, upload: &Place, digest: u128, left_out: &[FileId]) -> Answer<Parts> {
         let directory = upload.found().expect("`upload` found it");
         let can_move = |holds: bool, why_not: &str| require(holds, Code::PartsShared, why_not);

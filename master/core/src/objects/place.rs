@@ -1,7 +1,7 @@
-//! Where a key leads, and who may go there. The caller and the S3 key of a request can each be limited to a
-//! directory. The path of the bucket and the key must together lead through both, or begin within them.
-//! That is decided by inodes, so it holds after any rename. All other paths get the same refusal, whether
-//! something is there or not.
+//! Resolves object keys, and checks access to them. The caller and the S3 key of a request can each be
+//! limited to a directory. Bucket path and key together must lead through both directories, or begin within
+//! them. The check compares inodes, so it survives renames. All other paths get the same refusal, whether
+//! they exist or not.
 
 use crate::tree::uploads::is_uploads;
 use crate::tree::{refuse, route};
@@ -22,14 +22,14 @@ pub(super) enum Intent {
 #[derive(Clone)]
 pub(super) struct Bucket<'a> {
     path: &'a [u8],
-    /// `None` if it is missing.
+    /// `None` if the bucket does not exist.
     directory: Option<FileId>,
     caller: Option<Root>,
     s3_key: Option<Root>,
     has_s3_key: bool,
     may_write: bool,
     is_in_snapshot: bool,
-    /// Whether its path leads through `UPLOADS`.
+    /// Whether the bucket's path leads through an `UPLOADS` directory.
     pub is_in_uploads: bool,
 }
 
@@ -37,14 +37,14 @@ pub(super) struct Bucket<'a> {
 #[derive(Clone, Copy)]
 struct Root {
     directory: FileId,
-    /// Whether the bucket lies within it. Otherwise keys must lead through it.
+    /// Whether the bucket lies within the directory. Otherwise each key must lead through the directory.
     has_bucket: bool,
 }
 
-/// Where a key leads.
+/// An object key, resolved to inodes as far as they exist.
 pub(super) struct Place<'a> {
     pub key: &'a [u8],
-    /// At least one.
+    /// The components of the key; never empty.
     pub names: Vec<&'a [u8]>,
     /// Whether the key ends with `/`.
     pub is_of_directory: bool,
@@ -53,7 +53,7 @@ pub(super) struct Place<'a> {
 }
 
 impl Place<'_> {
-    /// The inode that has the last name.
+    /// The inode of the key's last component, if it exists.
     pub fn found(&self) -> Option<FileId> {
         self.trail.get(self.names.len()).copied()
     }
@@ -64,14 +64,15 @@ impl Place<'_> {
         (self.trail[last], self.names[last])
     }
 
-    /// The key of an inode of the trail, without a `/` at its end.
+    /// The first `depth` components of the key, without a trailing `/`.
     pub fn key_at(&self, depth: usize) -> String {
         String::from_utf8_lossy(&self.names[..depth].join(&b'/')).into_owned()
     }
 }
 
 impl Bucket<'_> {
-    /// Refuses what the request may not do with these names, wherever they lead. `key` is for the refusal.
+    /// Refuses reserved names, and writes with a read-only S3 key or into a snapshot. `key` is for the
+    /// refusal.
     pub fn permits(&self, intent: Intent, names: &[&[u8]], key: &[u8]) -> Answer<()> {
         if self.hides(names) {
             return Err(Refusal::new(Code::BadName, format!("the part {UPLOADS:?} of the key is reserved")));
@@ -90,12 +91,12 @@ impl Bucket<'_> {
         self.has_s3_key && names.iter().any(|name| is_uploads(name))
     }
 
-    /// The same bucket by the rights of the caller alone.
+    /// This bucket with only the caller's rights, ignoring the S3 key's.
     pub fn for_caller(&self) -> Self {
         Bucket { s3_key: None, has_s3_key: false, ..self.clone() }
     }
 
-    /// Whether the request may see the last directory of a trail that begins at the bucket.
+    /// Whether the request may see the last of these inodes, which form a path from the bucket.
     pub fn shows(&self, trail: &[FileId]) -> bool {
         let mut roots = self.caller.iter().chain(&self.s3_key);
         roots.all(|root| root.has_bucket || trail.contains(&root.directory))
@@ -103,11 +104,11 @@ impl Bucket<'_> {
 }
 
 impl Metadata {
-    /// Looks up the bucket of a request. That it is missing shows only when it is used.
+    /// Looks up the bucket of a request. A missing bucket is only reported when it is used.
     pub(super) fn bucket<'a>(&self, by: Option<&Limits>, bucket: &'a BucketRef) -> Answer<Bucket<'a>> {
         let Route { from, names } = route(&bucket.path)?;
         let rights = bucket.s3_key.map(|key| self.limits_of_s3_key(key)).transpose()?;
-        // As in other requests, inodes outside the caller's directory lead nowhere.
+        // As in other requests, inodes outside the caller's directory are treated as nonexistent.
         let may_begin = from == ROOT || by.is_none_or(|by| self.is_within(by.root, from));
         let trail = if may_begin { self.trail(from, &names) } else { vec![] };
         let root = |directory| Root {
@@ -150,7 +151,8 @@ impl Metadata {
         Ok(Place { key, names, is_of_directory, trail })
     }
 
-    /// The trail from a bucket along these names, if the request may go there. `key` is for the refusal.
+    /// The existing inodes from the bucket along these names, if the request has access to them. `key` is for
+    /// the refusal.
     pub(super) fn reach(&self, bucket: &Bucket, names: &[&[u8]], key: &[u8]) -> Answer<Vec<FileId>> {
         let trail = bucket.directory.map_or(vec![], |directory| self.trail(directory, names));
         if !bucket.shows(&trail) {

@@ -1,4 +1,4 @@
-//! Gives a key its object, and creates the directories that it needs.
+//! Stores an object under a key, and creates the missing directories.
 
 use super::ATTRIBUTE_PREFIX;
 use super::parts::Parts;
@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 
 const FILE_MODE: u16 = 0o644;
 const DIRECTORY_MODE: u16 = 0o755;
-/// Parts are no objects yet, so users of mounts shall not read them.
+/// Upload directories are private, so that users of mounts cannot read unfinished parts.
 const UPLOAD_MODE: u16 = 0o700;
 
 /// The data of a new object, validated.
@@ -27,18 +27,18 @@ enum Data<'a> {
     Empty,
     /// A file without a name, and its length.
     File(FileId, u64),
-    /// The file with another key.
+    /// An existing object that is renamed from this key.
     Moved(FileId, Place<'a>),
     Parts(Parts),
 }
 
-/// What the quotas count after a put.
+/// How a put changes quota usage.
 struct Growth {
-    /// What has the key now.
+    /// The object that the put replaces.
     replaced: Totals,
     /// The object and its new directories.
     added: Totals,
-    /// What a directory loses because the data comes from there.
+    /// The directory from which the data is moved, and the usage that it loses.
     source: Option<(FileId, Totals)>,
     /// The bytes of the extended attributes that the put brings.
     attribute_bytes: u64,
@@ -82,7 +82,7 @@ impl Metadata {
 
     fn put_directory(&mut self, bucket: &Bucket, place: &Place, put: &PutObject, now: i64) -> Answer<FileId> {
         let there = place.found().filter(|id| self.tree.is_directory(*id));
-        // Whoever creates a bucket must learn that its directory exists, even if that is no key.
+        // Creating a bucket must fail if its directory exists, even if that directory is not listed as a key.
         let object = if put.condition == Condition::Absent { there } else { self.object_at(place) };
         self.meets(put.condition, object, place.key)?;
         let attributes = self.attributes_after(there, &put.attributes)?;
@@ -115,7 +115,8 @@ impl Metadata {
         put: &PutObject,
         now: i64,
     ) -> Answer<FileId> {
-        // A repeated complete must hear that its upload is gone, not that its own object is in the way.
+        // Check the upload first: a retried completion must fail with `NoUpload`, not with a conflict with
+        // its own object.
         let upload = match &put.source {
             Source::Parts { upload, .. } | Source::CopiedParts { upload, .. } => {
                 Some(self.upload(bucket, upload)?)
@@ -133,7 +134,7 @@ impl Metadata {
         if old.is_some_and(|old| self.tree.is_directory(old)) {
             return refuse(Code::IsADirectory, &[place.key, b"/"].concat());
         }
-        // A symlink or special file is no object, but this caller wants to replace nothing.
+        // A symlink or special file is not an object, but `Condition::Absent` must not replace it either.
         require_at(old.is_none() || put.condition != Condition::Absent, Code::Exists, place.key)?;
         let attributes = self.attributes_after(None, &put.attributes)?;
         if let Data::Moved(file, from) = &data
@@ -228,7 +229,8 @@ impl Metadata {
         }
     }
 
-    /// Checks the quotas. The refusal names the directory, and has figures only if the request may see that.
+    /// Checks the quotas for a put. The refusal only names the directory and its usage if the request may see
+    /// it.
     fn has_room(&self, bucket: &Bucket, place: &Place, growth: &Growth) -> Answer<()> {
         if self.quotas.is_empty() {
             return Ok(());
@@ -253,7 +255,8 @@ impl Metadata {
         Ok(())
     }
 
-    /// Checks the quotas for other attributes of an object. The request may not be allowed to see their figures.
+    /// Checks the quotas for replacing an object's attributes. The refusal omits the usage, which the request
+    /// may not be allowed to see.
     fn may_describe(&self, id: FileId, attributes: &Attributes) -> Answer<()> {
         let known = self.tree.extras.get(&id).into_iter().flat_map(|extra| &extra.xattrs);
         let replaced: Attributes =
@@ -272,7 +275,8 @@ impl Metadata {
         }
     }
 
-    /// Creates them. Returns the directory to which these names lead.
+    /// Creates the missing directories among the first `depth` components of a key, and returns the deepest
+    /// one.
     fn make_directories(&mut self, bucket: &Bucket, place: &Place, depth: usize, now: i64) -> FileId {
         let there = depth.min(place.trail.len() - 1);
         let uploads_at = place.names.iter().position(|name| is_uploads(name));
@@ -327,7 +331,7 @@ impl Metadata {
         Ok(BTreeMap::from_iter(attributes.iter().cloned()).into_iter().collect())
     }
 
-    /// Replaces the tag of an object, and the attributes that belong to it as an object.
+    /// Replaces an object's content tag and its `user.s3.*` attributes.
     pub(super) fn describe(&mut self, id: FileId, attributes: Attributes, tag: Option<ContentTag>) {
         self.tree.tags.set(id, tag);
         if attributes.is_empty() && !self.tree.has_xattrs(id) {
@@ -341,7 +345,8 @@ impl Metadata {
         });
     }
 
-    /// The same for an inode that existed before. It gets another version, even if the clock stands still.
+    /// Replaces the tag and attributes of an existing object, and advances its version even if the clock
+    /// stands still.
     fn describe_anew(&mut self, id: FileId, attributes: Attributes, tag: Option<ContentTag>, now: i64) {
         self.tree.touch(id, now, now.max(self.tree.inodes[&id].ctime_ns.saturating_add(1)));
         if self.tree.is_directory(id) {

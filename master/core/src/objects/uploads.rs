@@ -1,4 +1,4 @@
-//! Finds the directories with uploads in parts, wherever they were moved, so that gateways can end old uploads.
+//! Finds the directories with multipart uploads, wherever they were moved, so that gateways can end old uploads.
 
 use crate::{Answer, Limits, Metadata};
 use common::FileId;

@@ -8,10 +8,10 @@ use common::{ChunkHandle, Code, Feature, StoreId};
 use std::collections::BTreeSet;
 
 impl Step {
-    /// The entry for this step, which mends a flaw of a chunk.
+    /// The log command for this step.
     ///
     /// # Errors
-    /// The masters would refuse it now. It is checked here, so that no refused entry is written to the log.
+    /// The state machine would refuse the command now. Checking here keeps refused entries out of the log.
     pub fn command(self, state: &Metadata, handle: ChunkHandle, flaw: Flaw) -> Result<Command, Reason> {
         if let (Flaw::Unbalanced, Step::Copy { target, replaces: Some(from) }) = (flaw, &self)
             && !state.rules.has(Feature::Planner)

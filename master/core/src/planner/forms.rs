@@ -15,7 +15,7 @@ use common::{ChunkHandle, ErasureCode, Mutant, StoreId};
 /// Maximum number of coded chunks that get a replica on a store at a time.
 const DECODES_MAX: usize = 8;
 
-/// Why a job finds no stores.
+/// Why no stores can be chosen for a conversion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Lack {
     Servers,
@@ -24,7 +24,7 @@ pub(crate) enum Lack {
     Turn,
 }
 
-/// The stores that may have space for something, best first.
+/// The stores that may have space for a replica or strip, best first.
 struct Candidates<'a>(Vec<(StoreId, &'a Store, Fit)>);
 
 impl<'a> Candidates<'a> {
@@ -56,7 +56,7 @@ impl<'a> Candidates<'a> {
         Candidates(chosen)
     }
 
-    /// Their ids, if all can begin now.
+    /// The candidates' ids, if all of them have space and are idle.
     fn ready(self, is_idle: impl Fn(&Store) -> bool) -> Result<Vec<StoreId>, Lack> {
         let ready =
             |(id, store, fit)| if fit == Fit::Yes && is_idle(store) { Ok(id) } else { Err(Lack::Turn) };
@@ -92,7 +92,7 @@ impl Planner<'_> {
     }
 
     /// The stores for the replicas of a coded chunk. With `Fill::Spare`, they survive as many losses as the strips, or as the
-    /// policy asks. Otherwise somebody waits, and fewer will do, as for a new chunk.
+    /// policy asks. Otherwise a writer or a repair waits, and fewer will do, as for a new chunk.
     pub(crate) fn stores_for_replicas(self, handle: ChunkHandle, fill: Fill) -> Result<Vec<StoreId>, Lack> {
         replicas_of(self.case(handle).expect("the chunk exists"), fill)
     }
@@ -122,7 +122,8 @@ impl Planner<'_> {
 pub(super) fn replicas_of(case: Case, fill: Fill) -> Result<Vec<StoreId>, Lack> {
     let coding = case.state.chunks.coding(case.handle).expect("it is coded");
     let want = usize::from(coding.replicas);
-    // Sets are never forgotten. With the number of the present one, each round of conversions would add two.
+    // Seed with a store id, not the set number: sets are never deleted, and each conversion back and forth
+    // would add two new ones.
     let salt = case.holders.stores()[0].0.into();
     let chosen =
         Candidates::new(case, salt, |store| store.fit(coding.length.into(), fill)).choose(want, 1..=want);

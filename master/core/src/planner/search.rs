@@ -23,7 +23,7 @@ impl Planner<'_> {
         let due = index.counts().filter_map(|(of, _)| Some((self.flaw_of_set(of)?, of)));
         let mut due: Vec<(Flaw, SetAndWant)> = due.filter(|due| Some(*due) >= begun).collect();
         due.sort_unstable();
-        // The sets of marked chunks may be whole. These chunks are few.
+        // Add the few chunks that are marked to be moved, since their replica sets may have no flaw.
         let marked = self.state.moving().filter(|(handle, _)| self.state.repair(*handle).is_none());
         let mut found: Vec<_> = marked.filter_map(|(handle, _)| Some((self.flaw(handle)?, handle))).collect();
         let mut planned = 0;
@@ -52,7 +52,8 @@ impl Planner<'_> {
         flaw.or_else(|| self.has_open_rack(of).then_some(Flaw::Crowded))
     }
 
-    /// Whether a set is crowded although a rack with too little of it has space. Labels count as for its first chunk; the walk finds the others.
+    /// Whether a replica set is crowded although an underused rack has space. This assumes the label of the
+    /// set's first chunk; `walk` finds chunks with other labels.
     fn has_open_rack(self, of: SetAndWant) -> bool {
         let holders = self.state.chunks.holders_of(of);
         let spread = Spread::of(holders, holders.stores().iter().map(|id| &self.stores[*id]));
@@ -79,8 +80,8 @@ impl Planner<'_> {
         })
     }
 
-    /// The number of chunks of which too much is on one server or in one rack, although another one has space. With many
-    /// such sets, the first ones speak for the others.
+    /// The number of chunks with too many replicas or strips on one server or rack, although another has
+    /// space. With many such sets, the first ones serve as a sample.
     pub fn crowded_chunks(self) -> u64 {
         let mut sets = self.state.chunks.index().counts().filter(|(of, _)| self.has_open_rack(*of));
         let planned = sets.by_ref().take(PLANNED_SETS_MAX).filter(|(of, _)| self.can_spread(*of));
@@ -119,7 +120,8 @@ impl Planner<'_> {
             else {
                 continue;
             };
-            // A move ends the sharing of blocks with forks. And it takes a fraction of a second, however small the chunk is.
+            // Prefer large chunks without forks: a move ends block sharing with forks, and takes a fraction
+            // of a second however small the chunk is.
             let snapshots = &self.state.snapshots;
             let shares_blocks =
                 snapshots.origin_of(handle).is_some() || !snapshots.forks_of(handle).is_empty();

@@ -8,29 +8,30 @@ use std::cmp::Reverse;
 /// No chunk has more replicas than a code can have strips, and a plan adds one store.
 const GROUPS_MAX: usize = STRIPS_MAX + 1;
 
-/// What the stores of a chunk have in common.
+/// How a chunk's stores are distributed over servers and racks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Spread {
     /// The fewest servers whose loss makes the chunk unreadable.
     pub fatal_servers: usize,
-    /// The same for racks.
+    /// The fewest racks whose loss makes the chunk unreadable.
     pub fatal_racks: usize,
     pub crowding: Crowding,
-    /// The number of its racks.
+    /// The number of distinct racks.
     pub racks: usize,
 }
 
-/// How many replicas or strips would have to move. Unlike the fatal losses, this improves with each of these moves.
+/// How many replicas or strips would have to move for an ideal spread. Unlike `fatal_racks`, this improves
+/// with every single move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Crowding {
-    /// Those beyond the first on each server.
+    /// Replicas or strips beyond the first on each server.
     on_servers: usize,
     /// Replicas beyond the first in each rack, or strips beyond those that may be lost.
     in_racks: usize,
 }
 
 impl Spread {
-    /// The spread of a chunk of the form of `holders` on these stores.
+    /// The spread that a chunk would have on `stores`. `holders` only supplies its erasure code, if any.
     pub fn of<'a>(holders: Holders, stores: impl Iterator<Item = &'a Store>) -> Spread {
         let needed = if let Holders::Strips { code, .. } = holders { code.data() } else { 1 };
         let (mut servers, mut racks) = (Groups::default(), Groups::default());
@@ -79,14 +80,14 @@ impl Groups {
         self.sizes[at] += 1;
     }
 
-    /// The largest first.
+    /// The group sizes, largest first.
     fn sizes(&mut self) -> &[usize] {
         self.sizes[..self.count].sort_unstable_by_key(|size| Reverse(*size));
         &self.sizes[..self.count]
     }
 }
 
-/// The fewest of these groups without which less than `needed` is left.
+/// The fewest groups whose loss leaves fewer than `needed` stores. `sizes` is sorted, largest first.
 fn fatal(sizes: &[usize], needed: usize) -> usize {
     (0..sizes.len()).take_while(|lost| sizes[*lost..].iter().sum::<usize>() >= needed).count()
 }

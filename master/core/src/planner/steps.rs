@@ -1,4 +1,5 @@
-//! The step that mends one flaw of a chunk: which of its replicas or strips is concerned, and what has to happen first.
+//! Chooses the step that repairs one flaw of a chunk: which replica or strip to change, and what has to
+//! happen first.
 
 use super::targets::Purpose;
 use super::view::Fill;
@@ -16,7 +17,8 @@ impl Case<'_> {
         if self.holders.live(|id| self.stores[id].is_up) == 0 {
             return Err(if is_coded { Reason::FewStrips } else { Reason::NoReplica });
         }
-        // A repair ends a conversion, but a move leaves that to the chunk.
+        // An urgent repair of replicas cancels a running conversion. All other steps wait for the chunk's
+        // job.
         let yields = is_coded || flaw >= Flaw::Crowded;
         if self.state.repair(self.handle).is_some() || yields && self.state.jobs.contains_key(&self.handle) {
             return Err(Reason::Begun);
@@ -34,7 +36,8 @@ impl Case<'_> {
         }
     }
 
-    /// Moves one of the replicas or strips that may leave. A copy would wait for those that are down.
+    /// Moves one of the replicas or strips that `may_leave` selects. All stores must be up, or the copy would
+    /// stall.
     fn move_one(
         self,
         purpose: Purpose,
@@ -109,8 +112,8 @@ impl Case<'_> {
         surplus.map(|id| Step::Remove(vec![id])).ok_or(Reason::ReplicaDown)
     }
 
-    /// Strips are rebuilt one at a time. That reads the whole chunk, and a strip counts again as soon as its store returns,
-    /// so it is waited for longer than a replica.
+    /// Rebuilds one missing strip. A rebuild reads the whole chunk, and a strip is valid again as soon as its
+    /// store returns, so the planner waits longer for a strip than for a replica.
     fn mend_strips(self, salt: u64) -> Result<Step, Reason> {
         let can_spare_one = self.holders.live(|id| self.stores[id].is_up) > 1;
         let is_missing =
@@ -134,7 +137,8 @@ impl Case<'_> {
         if self.stores.is_paused(self.handle) {
             return Err(Reason::RebuildFailed);
         }
-        // If no store can return with the damaged block, no strip can be built any more. Replicas can, without that block.
+        // If no store can return with the damaged block, no strip can be rebuilt. Convert to replicas, which
+        // can do without that block.
         if self.stores.is_damaged(self.handle)
             && self.members().all(|id| self.stores[id].is_up || self.stores[id].is_lost)
             && let Ok(stores) = forms::replicas_of(self, Fill::Ordinary)

@@ -1,4 +1,5 @@
-//! What the chunks would lack without one chunkserver, and whether repairs or the return of others can change that.
+//! Computes which chunks would be at risk if one chunkserver stopped, and whether repairs or returning
+//! servers can change that.
 
 use super::{Plan, Planner, Reason};
 use crate::Holders;
@@ -7,22 +8,23 @@ use common::limits::MIN_REPLICAS;
 use common::{Code, ServerId, StoreId};
 use std::collections::BTreeSet;
 
-/// The chunks without one server.
+/// The effect of stopping one chunkserver.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Absence {
     /// Number of chunks with a replica or strip on the server.
     pub chunks: u64,
-    /// Number of these that would have too few live ones.
+    /// The number of chunks that would have too few live replicas or strips.
     pub at_risk: u64,
-    /// Whether some of these would have more after the return of other servers, or after a repair that is possible.
+    /// Whether waiting for other servers to return, or for a repair, would reduce the risk.
     pub is_avoidable: bool,
-    /// The other servers that are away, and that these chunks or new ones would need.
+    /// The other unavailable servers that the chunks at risk, or new chunks, would need.
     pub awaited: BTreeSet<ServerId>,
 }
 
 impl Planner<'_> {
-    /// `is_reliable` selects the stores that will be live meanwhile. The server itself counts as up: its
-    /// stores may lack their leases only for a moment, as after an election. This takes time by the number of sets of stores.
+    /// The effect of stopping `server`. `is_reliable` selects the stores that will be live meanwhile. The
+    /// server itself counts as up: its stores may lack their leases only briefly, as after an election. The
+    /// cost is linear in the number of replica sets.
     pub(crate) fn without(self, server: ServerId, is_reliable: impl Fn(StoreId) -> bool) -> Absence {
         let Planner { state, stores } = self;
         let is_own = |id: StoreId| stores[id].server == server;

@@ -12,21 +12,22 @@ use std::collections::BTreeMap;
 
 /// Maximum number of strips that are rebuilt on a store at a time.
 pub(super) const REBUILDS_MAX: usize = 4;
-/// Moves that can wait leave this many of a store's copies to repairs.
+/// The number of a store's concurrent copies that non-urgent moves leave free for repairs.
 const KEPT_FOR_REPAIRS: usize = 4;
 
-/// Why a store is needed. That decides what the step may cost.
+/// Why a target store is needed, which decides the placement rules that may be relaxed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
     /// Any store is better than none.
     Repair,
-    /// Another label will do, and fewer racks, as long as the chunk still survives the loss of one.
+    /// The target may be outside the label, and reduce the racks, as long as the chunk still survives the
+    /// loss of a rack.
     Drain,
     /// The chunk must become less crowded.
     Spread,
     /// The store must be within the label. The rule for racks is that of a drain.
     Label,
-    /// Nothing may become worse.
+    /// The move must not worsen the chunk's spread, or leave its label.
     Balance,
 }
 
@@ -34,7 +35,7 @@ pub(super) enum Purpose {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     is_outside_label: bool,
-    /// Among the stores that stay, and then also among dead and drained ones, which may return.
+    /// The crowding among the stores that stay; then including dead and drained stores, which may return.
     crowding: [Crowding; 2],
     is_suspected: bool,
     fit: Fit,
@@ -43,8 +44,9 @@ struct Rank {
     /// Another replica has to become the primary first, and writes pause for that.
     replaces_primary: bool,
     lacks_old_copy: bool,
-    /// These are left out for strips. Their choice depends on the present stores, not on chance, so there are few lists of
-    /// strips, and the simultaneous loss of any three stores rarely hits one of them.
+    /// `is_busy`, `widens_scatter` and `recent` are ignored for strips. Their placement is deterministic, so
+    /// there are few distinct store lists, and the simultaneous loss of any three stores rarely hits one
+    /// list.
     is_busy: bool,
     widens_scatter: bool,
     is_above_average: bool,
@@ -112,17 +114,19 @@ impl<'a> Search<'a> {
         matches!(self.case.holders, Holders::Strips { .. })
     }
 
-    /// Considers each store as the successor of this one, or as a further one.
+    /// Ranks each store as a replacement for `leaves`, or as an additional replica.
     fn try_stores(&mut self, leaves: Option<StoreId>) {
         let (case, stores) = (self.case, self.case.stores);
         let others: Vec<StoreId> = case.members().filter(|id| Some(*id) != leaves).collect();
-        // A dead strip keeps no other from its server. A replica does until it has left, since writes still wait for it.
+        // A dead strip does not block its server as a target. A dead replica does until it is removed, since
+        // writes still wait for it.
         let takes_server = |id: &StoreId| match self.is_coded() {
             true => Some(*id) != leaves && !stores[*id].is_dead,
             false => Some(*id) != leaves || !stores.can_swap() || Mutant::NoMoveWithinServer.on(),
         };
         let taken: Vec<_> = case.members().filter(takes_server).map(|id| stores[id].server).collect();
-        // Stores that share the same with the others lead to the same outcome.
+        // Memoize: the outcome depends only on which server and rack a candidate shares with the chunk's
+        // other stores.
         let mut outcomes = BTreeMap::new();
         for (id, store) in stores.all() {
             let fit = self.fit(id, store, leaves);
@@ -158,7 +162,7 @@ impl<'a> Search<'a> {
         }
         let is_allowed = match self.purpose {
             // A store with an old copy mostly needs no more space, so it may count on its reserve. It may need all the
-            // space, though: a copy that was given up is an old copy, too.
+            // space, though: an aborted copy is an old copy, too.
             Purpose::Repair => match store.fit(self.bytes, Fill::Ordinary) {
                 Fit::Perhaps if self.old_copies.contains(&id) => {
                     return store.fit(self.bytes, Fill::Reserve).min(Fit::Perhaps);

@@ -5,7 +5,7 @@ use crate::{Chunk, Job, JobPlan, Metadata};
 use common::{ChunkHandle, Epoch, Mutant, Span, StoreId, Time};
 use std::collections::{BTreeMap, VecDeque};
 
-/// The masters know the use of a store this long after it has changed.
+/// The delay with which a change of a store's usage reaches the masters.
 const REPORTED_AFTER: Span = Span::from_ms(5000);
 /// Moves that end within this time are added up, so that the memory does not grow with their number.
 const ENDED_TOGETHER: Span = Span::from_ms(1000);
@@ -25,12 +25,12 @@ type Transfer = Vec<(StoreId, Flow)>;
 pub struct Traffic {
     /// By chunk, epoch, and the number of the attempt, which is 0 for a job.
     running: BTreeMap<(ChunkHandle, Epoch, u64), Transfer>,
-    /// Sums of those that have ended, by the time at which the first of them did.
+    /// Summed flows of recently finished transfers, in buckets by the time at which the first one finished.
     ended: VecDeque<(Time, BTreeMap<StoreId, Flow>)>,
 }
 
 impl Traffic {
-    /// What is in progress in a state, for those who know no more.
+    /// The transfers in progress in a state, without the history of finished ones.
     pub fn of(state: &Metadata) -> Traffic {
         let attempts = state.repairs().map(|(handle, repair)| {
             let bytes = state.chunks[&handle].length;
@@ -45,7 +45,7 @@ impl Traffic {
         Traffic { running: attempts.chain(jobs).collect(), ended: VecDeque::new() }
     }
 
-    /// Takes note of what has begun and ended since the last call.
+    /// Records the transfers that have begun or finished since the last call.
     pub fn observe(&mut self, now: Time, state: &Metadata) {
         let before = std::mem::replace(&mut self.running, Traffic::of(state).running);
         self.ended

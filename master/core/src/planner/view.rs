@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const WHOLE: u64 = 1_000_000;
 /// Chunks move for the balance only between stores whose shares in use differ by at least this.
 pub(super) const BALANCED_SHARE: u64 = WHOLE / 10;
-/// Stores whose shares in use differ by less than this count as equally full when one is chosen. Each store that crosses
-/// such a line leads to new sets of stores.
+/// Stores whose utilization differs by less than this count as equally full. Coarse steps keep the number of
+/// distinct replica sets low.
 pub(super) const SIMILAR_SHARE: u64 = WHOLE / 50;
 /// Steps that free space in the end may fill a store up to this share.
 const RESERVE_SHARE: u64 = WHOLE / 100 * 98;
@@ -20,15 +20,16 @@ const RESERVE_SHARE: u64 = WHOLE / 100 * 98;
 /// What only the leader knows of the stores.
 #[derive(Clone, Debug, Default)]
 pub struct KnownStores {
-    /// Their replicas are replaced, and their strips if the chunk would not survive another loss.
+    /// Stores whose replicas are replaced. Their strips are only rebuilt if the chunk would not survive
+    /// another loss.
     pub dead: BTreeSet<StoreId>,
-    /// All their strips are rebuilt.
+    /// Stores that have been down for so long that all their strips are rebuilt.
     pub long_dead: BTreeSet<StoreId>,
-    /// They know strips.
+    /// Stores that support erasure coding.
     pub able: BTreeSet<StoreId>,
-    /// The chunks whose last job they have recently given up.
+    /// Chunks whose last coding job has failed recently.
     pub paused: BTreeSet<ChunkHandle>,
-    /// The chunks in which they have recently found a block that too many strips lack.
+    /// Chunks in which a job has recently found a block that too many strips lack.
     pub damaged: BTreeSet<ChunkHandle>,
     /// The wall clock, in nanoseconds since 1970. With 0, only chunks that have reached their cold label count as cold.
     pub wall_ns: i64,
@@ -37,30 +38,29 @@ pub struct KnownStores {
 /// How full a step may make a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fill {
-    /// Up to the point from which the trash is given up.
+    /// Up to the threshold at which trash is deleted early (`CROWDED_PER_MILLE`).
     Spare,
-    /// As full as new chunks make it: for missing replicas, and for writers that wait.
+    /// Up to the limit for new chunks: for missing replicas, and for blocked writers.
     Ordinary,
     /// Nearly full: for steps that free more space than they take.
     Reserve,
 }
 
-/// Whether a store has space for something.
+/// Whether a store has space for a replica or strip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Fit {
     Yes,
-    /// That depends on what the moves in progress leave.
+    /// The data fits by the last report, but perhaps not after the transfers in progress.
     Perhaps,
     No,
 }
 
-/// One store.
 #[derive(Clone, Debug)]
 pub struct Store {
     pub(super) server: ServerId,
-    /// The number of its rack.
+    /// Index into `StoreView::racks`.
     pub(super) rack: u32,
-    /// The index of its group within that.
+    /// Index into the rack's `groups`.
     group: usize,
     pub(super) is_up: bool,
     pub(super) is_suspected: bool,
@@ -72,13 +72,15 @@ pub struct Store {
     pub(super) knows_strips: bool,
     /// Chunks that were placed here recently (`StoreRecord::recent`).
     pub(super) recent: u32,
-    /// The attempts in progress that copy to it and from it, and the jobs that build a strip or a replica on it.
+    /// The numbers of running copies to and from this store, and of jobs that build a strip or a replica on
+    /// it.
     pub(super) copies_to: usize,
     pub(super) copies_from: usize,
     pub(super) rebuilds: usize,
     pub(super) decodes: usize,
     capacity: u64,
-    /// Its use in bytes: as it was reported, and what it is at least and at most after the moves that the report may lack.
+    /// Used bytes as last reported, and their lower and upper bounds given the transfers that the report may
+    /// lack.
     used: u64,
     least: u64,
     most: u64,
@@ -112,12 +114,12 @@ impl Store {
         ((bytes as f64 * WHOLE as f64 / self.capacity.max(1) as f64) as u64).min(2 * WHOLE)
     }
 
-    /// The share that is in use at least, if these bytes leave.
+    /// A lower bound on the utilization after removing these bytes, in millionths.
     pub(super) fn share_without(&self, bytes: u64) -> u64 {
         self.share(self.least.saturating_sub(bytes))
     }
 
-    /// The share that is in use at most, if these bytes arrive.
+    /// An upper bound on the utilization after adding these bytes, in millionths.
     pub(super) fn share_with(&self, bytes: u64) -> u64 {
         self.share(self.most.saturating_add(bytes))
     }
@@ -140,24 +142,24 @@ impl Store {
         }
     }
 
-    /// Whether it can get replicas or strips, if it has space.
+    /// Whether the store may receive replicas or strips, space permitting.
     pub(super) fn is_in_service(&self) -> bool {
         self.is_up && !self.is_drained
     }
 
-    /// Whether it can take a move that is not urgent.
+    /// Whether the store can be the target of a move that is not urgent.
     fn is_open(&self) -> bool {
         self.is_in_service() && !self.is_suspected && self.fit(0, Fill::Spare) != Fit::No
     }
 }
 
-/// The stores of a rack that have the same label of their own, and the best of them.
+/// A summary of the stores in one rack that have the same label.
 #[derive(Clone, Debug)]
 struct Group {
     label: String,
-    /// Whether it has a store that is neither drained nor declared lost.
+    /// Whether any of the stores is neither drained nor declared lost.
     is_in_use: bool,
-    /// The lowest share in use among its open stores.
+    /// The lowest utilization among the stores that accept moves.
     emptiest: Option<u64>,
 }
 
@@ -184,13 +186,13 @@ impl Rack {
 /// All stores at one moment.
 #[derive(Clone, Debug)]
 pub struct StoreView {
-    /// By id.
+    /// Sorted by id.
     stores: Vec<(StoreId, Store)>,
     racks: Vec<Rack>,
-    /// The lowest share in use among the open stores, and the average one.
+    /// The lowest utilization among the stores that accept moves, and the average among those in service.
     emptiest: u64,
     average: u64,
-    /// Whether one entry can swap a replica for a new one.
+    /// Whether a single log entry can replace a replica (`Feature::Planner`).
     can_swap: bool,
     paused: BTreeSet<ChunkHandle>,
     damaged: BTreeSet<ChunkHandle>,
@@ -211,7 +213,7 @@ impl std::ops::Index<StoreId> for StoreView {
 }
 
 impl StoreView {
-    /// This takes time by the number of stores, and of attempts and jobs in progress.
+    /// The cost is linear in the number of stores, and of attempts and jobs in progress.
     pub fn new(state: &Metadata, known: &KnownStores, traffic: &Traffic) -> StoreView {
         let (flows, mut numbers, mut racks) = (traffic.by_store(), BTreeMap::new(), Vec::<Rack>::new());
         let mut stores = BTreeMap::new();
@@ -266,7 +268,8 @@ impl StoreView {
         }
     }
 
-    /// For those who do not know which stores are dead. `able` contains the stores that know strips.
+    /// A view in which only lost stores count as dead. `able` contains the stores that support erasure
+    /// coding.
     pub fn of(state: &Metadata, able: BTreeSet<StoreId>) -> StoreView {
         StoreView::new(state, &KnownStores { able, ..KnownStores::default() }, &Traffic::of(state))
     }

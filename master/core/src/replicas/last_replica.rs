@@ -12,8 +12,8 @@ impl Metadata {
         self.rules.has(Feature::FrozenChunkRepair) && (1..self.live_replicas_min(chunk)).contains(&live)
     }
 
-    /// Whether these are a single dead replica of a frozen chunk that has the maximum number of replicas: it
-    /// must leave before a new one can join.
+    /// Whether `remove` is a single dead replica of a frozen chunk that has the maximum number of replicas.
+    /// That replica must leave before a new one can join.
     pub(crate) fn must_leave_first(&self, chunk: &Chunk, remove: &[StoreId]) -> bool {
         let is_full = self.chunks.holders(chunk).replicas().len() >= REPLICATION_MAX as usize;
         is_full && remove.len() == 1 && !self.stores.is_up(remove[0]) && self.is_frozen(chunk)

@@ -40,7 +40,7 @@ impl Metadata {
         sets.filter(has_it).flat_map(move |of| self.chunks.index().after(of, ChunkHandle::HOLE))
     }
 
-    /// Removes a corrupt replica from its chunk, if enough others are live, and has the copy deleted at once.
+    /// Removes a corrupt replica from its chunk, if enough others are live, and orders the copy's immediate deletion.
     pub(crate) fn condemn(
         &mut self,
         handle: ChunkHandle,
@@ -127,7 +127,8 @@ impl Metadata {
         self.stores.on_placed(target, self.clock_ns);
     }
 
-    /// Whether a store has yet to confirm the removal or deletion of its copy. That cannot be the start of a new one.
+    /// Whether a store has yet to confirm the removal or deletion of its copy. Until then, it cannot begin a
+    /// new copy of the chunk.
     fn is_leaving(&self, store: StoreId, handle: ChunkHandle) -> bool {
         self.removals.is_unconfirmed(store, handle) || self.removals.deletion(store, handle).is_some()
     }
@@ -227,7 +228,8 @@ impl Metadata {
         let ended = self.repairs.end(handle, attempt);
         let can_swap = ended.is_some() && self.rules.has(Feature::Planner);
         let marked = self.repairs.tables().moves.get(&handle).copied().filter(|_| can_swap);
-        // Only the primary gets the answer, and it has to stay to tell the new replica of its epoch. It leaves as a surplus.
+        // A replaced primary must stay for now: only it gets this reply, and must announce the epoch to the
+        // new replica. It is removed later as a surplus.
         let replaced = marked.filter(|id| *id != chunk.primary);
         let mut good = ended.is_some_and(|r| r.target == replica)
             && self.stores.is_up(replica)
@@ -251,7 +253,7 @@ impl Metadata {
         self.config_for_store(handle)
     }
 
-    /// Has the old copies and strips of a chunk deleted, if the chunk has all its replicas or strips.
+    /// Orders the deletion of a chunk's old copies and strips, if the chunk is fully redundant again.
     pub(crate) fn discard_old_copies(&mut self, handle: ChunkHandle) {
         let chunk = &self.chunks[&handle];
         let epoch = chunk.epoch;
@@ -262,7 +264,7 @@ impl Metadata {
         if lacks_some || matches!(self.jobs.get(&handle), Some(Job::Settling { .. })) {
             return;
         }
-        // A repair can have begun before the takeover that ends a job. Its copy must stay known.
+        // Spare the target of a running repair, which can have begun before the takeover that ends a job.
         let joining = self.repair(handle).map(|repair| (repair.target, handle));
         let old = self.removals.old_copies_and_strips(handle);
         for (store, copy) in old.into_iter().filter(|old| Some(*old) != joining) {

@@ -4,7 +4,7 @@
 use common::wire::access::Rights;
 use common::{ClientId, ClientNumber, FileId, Refusal};
 
-/// What a caller needs for a request.
+/// The right that a caller needs for a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Need {
     /// A certificate of the cluster. Any master answers, also one whose state is old.
@@ -26,7 +26,7 @@ pub enum Need {
 }
 
 impl Need {
-    /// Whether a client with these rights has it.
+    /// Whether a client with these rights meets the requirement.
     pub(crate) fn is_covered_by(self, rights: &Rights) -> bool {
         match self {
             Need::Certificate | Need::Member | Need::Read => true,
@@ -36,7 +36,7 @@ impl Need {
         }
     }
 
-    /// For the refusal of a member that lacks it: the cause and the remedy.
+    /// The cause and remedy, for the refusal of a member that lacks this right.
     pub(crate) fn lacking(self) -> &'static str {
         match self {
             Need::Certificate | Need::Member => "is no member",
@@ -56,18 +56,16 @@ impl Need {
 /// A client, and the directory to which it is limited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// The client.
     pub client: ClientNumber,
-    /// The directory.
     pub root: FileId,
 }
 
-/// Paths that were replaced: how refusals name them, and how the client does.
+/// The paths that were rewritten for a limited client, each as a pair of new and original text.
 #[derive(Default)]
 pub(crate) struct Replaced(pub Vec<(String, String)>);
 
 impl Replaced {
-    /// A refusal names a path as the client wrote it.
+    /// Puts the client's original path back into a refusal.
     pub fn restore(&self, refusal: Refusal) -> Refusal {
         match self.0.iter().find(|(replaced, _)| *replaced == refusal.about) {
             Some((_, written)) => Refusal { about: written.clone(), ..refusal },
@@ -90,10 +88,8 @@ pub enum Asker {
 /// A delegation that has to be returned before a request can be carried out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DelegationConflict {
-    /// The client that has it.
     pub holder: ClientId,
-    /// The directory.
     pub directory: FileId,
-    /// Whether the request concerns a whole tree, so that the client has to return everything.
+    /// Whether the request affects a whole tree, so that the holder must return all its directories.
     pub all: bool,
 }

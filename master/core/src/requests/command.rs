@@ -23,11 +23,10 @@ pub struct LogCommand {
     pub wall_ns: i64,
     /// A random number from the leader, so that all masters make the same choices.
     pub salt: u64,
-    /// What the entry does.
     pub command: Command,
 }
 
-/// What an entry does.
+/// The operation of a log entry.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Command {
     /// A client changes metadata, exactly once.
@@ -36,16 +35,14 @@ pub enum Command {
         request: RequestId,
         /// The client's lowest unanswered request. Older answers can be forgotten.
         lowest: u64,
-        /// The change.
         mutation: Mutation,
     },
     /// A store registers and gets a lease.
     Register(Register),
     /// The lease of a store has ended: it expired by the leader's clock, or the process is proved dead.
     StoreDown {
-        /// The store.
         store: StoreId,
-        /// The lease. It may have a newer one, which stays.
+        /// The lease that has ended. A newer lease of the store is not affected.
         session: SessionId,
     },
     /// Capacity and use of the disks of stores, as they reported them.
@@ -53,18 +50,14 @@ pub enum Command {
         /// Store, capacity in bytes, used bytes.
         stores: Vec<(StoreId, u64, u64)>,
     },
-    /// A store has carried out instructions, durably.
+    /// A store confirms that it has durably removed or deleted replicas.
     Confirmed {
-        /// The store.
         store: StoreId,
-        /// Its lease.
         session: SessionId,
-        /// The instructions.
         removals: Vec<ReplicaRemoval>,
     },
     /// Starts a new epoch of a chunk.
     Reconfigure {
-        /// The chunk.
         handle: ChunkHandle,
         /// The epoch that this is based on. If the chunk has another one, nothing changes, and the reply is
         /// its configuration.
@@ -77,43 +70,31 @@ pub enum Command {
     },
     /// Fixes the length of a chunk.
     Seal {
-        /// The chunk.
         handle: ChunkHandle,
-        /// Its epoch.
         epoch: Epoch,
         /// Length in bytes.
         length: u64,
     },
     /// Begins an attempt to add a replica to a chunk, on a store that this entry chooses.
     BeginRepair {
-        /// The chunk.
         handle: ChunkHandle,
-        /// Its epoch.
         epoch: Epoch,
     },
     /// Ends an attempt that has failed.
     EndRepair {
-        /// The chunk.
         handle: ChunkHandle,
-        /// The attempt.
         attempt: u64,
     },
     /// A store has copied a chunk completely, and becomes a replica.
     Join {
-        /// The chunk.
         handle: ChunkHandle,
-        /// Its epoch.
         epoch: Epoch,
-        /// The store.
         replica: StoreId,
-        /// The attempt that it belongs to.
         attempt: u64,
     },
     /// A replica does not match its checksums. It is removed, and its store deletes it.
     Condemn {
-        /// The chunk.
         handle: ChunkHandle,
-        /// Its epoch.
         epoch: Epoch,
         /// The store with the corrupt replica.
         store: StoreId,
@@ -122,150 +103,120 @@ pub enum Command {
     Expire {
         /// Everything older than this has expired.
         before: ExpiredBefore,
-        /// Most inodes to delete.
+        /// Maximum number of inodes to delete.
         budget: u32,
     },
     /// Marks a replica or strip of a chunk to be replaced.
     Move {
-        /// The chunk.
         handle: ChunkHandle,
-        /// Its epoch.
         epoch: Epoch,
         /// The store that the replica leaves.
         from: StoreId,
     },
     /// Ends a move that is not possible. The chunk stays where it is.
     EndMove {
-        /// The chunk.
         handle: ChunkHandle,
     },
     /// Marks a store as suspected although it has a lease, or removes that mark.
     Suspect {
-        /// The store.
         store: StoreId,
-        /// Whether it is suspected.
         suspected: bool,
     },
     /// A primary is about to write to a chunk that a snapshot may need unchanged.
     Fork {
-        /// The chunk.
         handle: ChunkHandle,
-        /// Its epoch.
         epoch: Epoch,
     },
     /// All replicas have created a fork.
     Forked {
-        /// The chunk.
         handle: ChunkHandle,
-        /// Its epoch.
         epoch: Epoch,
-        /// The fork.
+        /// The handle of the fork.
         to: ChunkHandle,
-        /// Its length in bytes.
+        /// The fork's length in bytes.
         length: u64,
     },
     /// A client with lock delegations loses them: it has been silent for too long, or the stores enforce its fence.
     EndLocks {
-        /// The client.
         holder: ClientId,
     },
     /// All masters know this state machine version: it applies from here on.
     Rules {
-        /// The version.
         number: u16,
     },
     /// A store reports its host, directory and disk.
     StoreDetails {
-        /// The store.
         store: StoreId,
-        /// What it reports.
         details: StoreDetails,
     },
     /// Like `Register`, from a chunkserver with a certificate. Masters accept it with `Feature::Certificates`.
     RegisterBy {
-        /// The chunkserver.
         server: ServerId,
-        /// The store.
         register: Register,
     },
     /// Changes certificates, tokens or rights. Masters accept it with `Feature::Certificates`.
     Access(AccessCommand),
-    /// Like `Mutate`, from a client that is limited to a directory. Whether it may do this is judged when the
+    /// Like `Mutate`, from a client that is limited to a directory. Access is checked when the
     /// entry is applied, so that no rename comes between. Masters accept it with `Feature::Certificates`.
     MutateFor {
-        /// The client.
         client: ClientNumber,
         /// Identifies the request, also when it is repeated.
         request: RequestId,
         /// The client's lowest unanswered request. Older answers can be forgotten.
         lowest: u64,
-        /// The change.
         mutation: Mutation,
     },
     /// A client with delegations of directories has been silent for too long, and loses them. Masters accept it with
     /// `Feature::Delegations`.
     EndDelegations {
-        /// The client.
         holder: ClientId,
     },
     /// A store reports how far its log is durable. Masters accept it with `Feature::LogPositions`.
     StorePosition {
-        /// The store.
         store: StoreId,
-        /// Its lease.
         session: SessionId,
-        /// The position in its log.
         position: u64,
     },
     /// Begins a job for a chunk in a new epoch. Masters accept it with `Feature::Erasure`.
     Recode {
-        /// The chunk.
         handle: ChunkHandle,
-        /// Its epoch.
         epoch: Epoch,
         /// What the job does, and the stores that the leader has chosen.
         plan: JobPlan,
     },
-    /// A part of a job has ended. The last one switches the chunk to its new stores.
+    /// A store reports the end of its task in a coding job. The last report switches the chunk to its new
+    /// stores.
     Recoded {
-        /// The chunk.
         handle: ChunkHandle,
-        /// The epoch that the part names.
+        /// The epoch in which the store got its task.
         epoch: Epoch,
         /// The store that reports.
         store: StoreId,
-        /// The result.
         report: JobReport,
     },
     /// A sealed chunk was overwritten, so the times of its file change. Masters accept it with `Feature::Overwritten`.
     Overwritten {
-        /// The chunk.
         handle: ChunkHandle,
     },
     /// A client with lock delegations has been silent for too long, and is fenced. Masters accept it with `Feature::Fences`.
     Fence {
-        /// The client.
         holder: ClientId,
     },
     /// Begins an attempt to add a replica on a store that the leader has chosen. Masters accept it with `Feature::Planner`.
     Copy {
-        /// The chunk.
         handle: ChunkHandle,
-        /// Its epoch.
         epoch: Epoch,
-        /// The store.
         target: StoreId,
-        /// The replica that leaves in the entry in which the new one joins. It is not the primary, unless the chunk wants
-        /// only one replica: that leaves afterwards.
+        /// The replica that is removed when the new one joins. It may only be the primary if the chunk wants
+        /// a single replica; then a later entry removes it.
         replaces: Option<StoreId>,
     },
-    /// Ends trash and unfinished puts before their time. Masters accept it with `Feature::Ledger`.
+    /// Deletes trash and unfinished puts early. Masters accept it with `Feature::Ledger`.
     Reclaim(Reclaim),
     /// A store has another label than before. Masters accept it with `Feature::Tiers`.
     StoreLabel {
-        /// The store.
         store: StoreId,
-        /// Its label; empty if it has none.
+        /// Empty if the store has no label.
         label: String,
     },
     /// Records an event. Masters accept this and the next with `Feature::Events`.
@@ -277,49 +228,45 @@ pub enum Command {
 /// An event for the log.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct NewEvent {
-    /// What it says.
     pub note: Note,
-    /// The path that it concerns. Clients that are limited to a directory above that see the event.
+    /// The affected path. Limited clients see the event if the path is within their directory.
     pub path: Option<Vec<u8>>,
-    /// The `Mutate` or `MutateFor` of which it tells. The event is recorded if this entry carries that out, so no crash
-    /// separates the two, and a repeated request is no second event.
+    /// The `Mutate` or `MutateFor` that the event describes. The event is only recorded if this entry applies
+    /// the change, so no crash separates the two, and a retry adds no second event.
     pub change: Option<Command>,
 }
 
 /// What the leader has chosen to delete early, because a quota or a store needs the space.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Reclaim {
-    /// Only what was deleted or last renewed before this log time goes. Open deleted files and puts whose last report is
+    /// Only files that were deleted or last renewed before this log time are purged. Open deleted files and puts whose last report is
     /// older no longer count towards quotas.
     pub claimed_ns: u64,
     /// Entries of the trash: the log time of the deletion, and the inode.
     pub trash: Vec<(u64, FileId)>,
-    /// The files of puts.
+    /// The unnamed files of abandoned puts.
     pub puts: Vec<FileId>,
 }
 
 /// What a job does with a chunk.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum JobPlan {
-    /// Replaces its replicas by strips.
+    /// Replaces the chunk's replicas by strips.
     Encode {
-        /// The code.
         code: ErasureCode,
         /// The secondary that must compute the same label as the primary.
         witness: StoreId,
         /// The store of each strip.
         stores: Vec<StoreId>,
     },
-    /// Builds one strip: on another store, or again on its own.
+    /// Rebuilds one strip, on another store or in place.
     Rebuild {
-        /// The position of the strip.
         position: u8,
-        /// The store.
         store: StoreId,
     },
-    /// Replaces its strips by replicas.
+    /// Replaces the chunk's strips by replicas.
     Decode {
-        /// Their stores, the primary first.
+        /// The stores of the new replicas, the primary first.
         stores: Vec<StoreId>,
         /// Whether a writer waits.
         is_urgent: bool,
@@ -337,7 +284,7 @@ impl JobPlan {
     }
 }
 
-/// Times of the log's clock: what is older has expired.
+/// Cutoffs in log time. Anything older has expired.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct ExpiredBefore {
     /// Trash that was deleted before this.
@@ -353,45 +300,40 @@ pub struct ExpiredBefore {
 /// Log entries about certificates.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum AccessCommand {
-    /// Gives a new cluster its authority and first members.
+    /// Founds a cluster: sets its certificate authority and first members.
     Found {
-        /// The authority.
         authority: AuthorityKey,
-        /// The members whose certificates it has signed already.
+        /// The members whose certificates the authority has signed already.
         members: Vec<Founder>,
     },
     /// Gives a new member its number. The answer is a `Certificate` without the certificate itself, which the
     /// leading master signs.
     Admit {
-        /// The new member.
         applicant: Applicant,
         /// The join token (SHA-256 of its secret), unless an administrator asks.
         token: Option<[u8; 32]>,
     },
     /// Makes a join token.
     MakeToken {
-        /// SHA-256 of its secret.
+        /// SHA-256 of the token's secret.
         hash: [u8; 32],
-        /// Whether it also admits masters.
+        /// Whether the token also admits masters.
         masters: bool,
     },
     /// A chunkserver passes a store on to another one.
     HandOver {
         /// The store's uuid.
         store: u128,
-        /// Its present chunkserver.
+        /// The store's current chunkserver.
         from: ServerId,
-        /// The chunkserver that will register it.
         to: ServerId,
     },
     /// Removes a member.
     Remove {
-        /// The member.
         who: Principal,
     },
     /// Adds an authority, which signs from now on. The earlier ones stay trusted.
     Rotate {
-        /// The new authority.
         authority: AuthorityKey,
     },
     /// Ends trust in all authorities but the latest.
@@ -399,16 +341,14 @@ pub enum AccessCommand {
     /// Sets whether callers without a certificate are served, too. This is the only entry that an open cluster
     /// accepts before `Found`, and it has no effect until then.
     SetPermissive {
-        /// Whether they are.
         on: bool,
     },
-    /// Gives a chunkserver that runs without a certificate one under the number that it has.
+    /// Certifies a chunkserver that runs without a certificate, under its existing id.
     Enroll {
         /// 128 random bits of the chunkserver, as in `Register`.
         server_uuid: u128,
-        /// Its public key.
         key: PublicKey,
-        /// Its host.
+        /// The chunkserver's host name.
         name: String,
     },
     /// Adds a secret from which the keys for capabilities are made.
@@ -418,28 +358,23 @@ pub enum AccessCommand {
     },
     /// Chunkservers and clients have shown certificates of the latest authority. Masters accept it with `Feature::LimitedClients`.
     Renewed {
-        /// The authority.
         authority: PublicKey,
-        /// The members.
         members: Vec<Principal>,
     },
     /// During a rotation: a master has made a new key. Masters accept it with `Feature::LimitedClients`.
     ReplaceKey {
-        /// The master.
         master: u64,
-        /// Its new public key.
         key: PublicKey,
     },
     /// Adds an S3 key. Masters accept it with `Feature::Objects`.
     AddS3Key(NewS3Key),
 }
 
-/// An authority. Whoever has its private key can make certificates.
+/// The key pair of a certificate authority.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct AuthorityKey {
     /// The public key, by which members verify certificates.
     pub public: PublicKey,
-    /// The private key.
     pub private: Secret,
 }
 
@@ -448,14 +383,13 @@ pub struct AuthorityKey {
 pub struct Founder {
     /// The member. A client becomes an administrator.
     pub who: Principal,
-    /// Its public key.
     pub key: PublicKey,
     /// The unique name of a client, or the host of a server.
     pub name: String,
 }
 
 impl Command {
-    /// The command within an event, or else this one.
+    /// The change that an `Event` wraps, or else this command.
     pub fn without_event(&self) -> &Command {
         match self {
             Command::Event(event) => event.change.as_ref().unwrap_or(self),
@@ -471,7 +405,7 @@ impl Command {
         }
     }
 
-    /// The client whose change this is, if mounts have to hear of it.
+    /// The client that made this change, if other mounts must learn of it.
     pub(crate) fn author(&self) -> Option<ClientId> {
         match self {
             Command::Overwritten { .. } => Some(NO_CLIENT),
@@ -480,15 +414,13 @@ impl Command {
     }
 }
 
-/// The author of a change that all mounts have to hear of.
+/// The author of a change that no client made, so that it is reported to all mounts.
 pub(crate) const NO_CLIENT: ClientId = ClientId(0);
 
 /// The answer to an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Reply {
-    /// For a client.
     Client(MasterReply),
-    /// For a chunkserver.
     Store(StoreReply),
 }
 

@@ -1,4 +1,4 @@
-//! The keys that changes of objects name.
+//! Lists the object keys that a put or deletion uses.
 
 use super::Use;
 use common::wire::objects::{DeleteObjects, Deletion, PutObject, Source, UPLOADS, names_of_key};
@@ -7,7 +7,7 @@ use common::wire::objects::{DeleteObjects, Deletion, PutObject, Source, UPLOADS,
 /// `RemovesTree`.
 pub(crate) type UsedKey<'a> = (Vec<&'a [u8]>, Use);
 
-/// Nothing if it is no valid key: the request is refused then.
+/// Splits a key into its names. `None` for an invalid key, whose request is refused anyway.
 pub(crate) fn used(key: &[u8], how: Use) -> Option<UsedKey<'_>> {
     names_of_key(key).ok().map(|(names, _)| (names, how))
 }

@@ -1,4 +1,4 @@
-//! The descriptions of all changes. The match has no wildcard, so a new one must be judged before it
+//! The descriptions of all changes. The match has no wildcard, so a new mutation must be described before it
 //! compiles.
 
 use super::{Answerer, Description, FileUse, Limited, Use};
@@ -44,11 +44,11 @@ fn unlink(path: &[u8], how: Use) -> Description<'_> {
     writer().path(path, how).also_on_full_disk().without_subject()
 }
 
-/// Describes a change.
 pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
     match mutation {
         Mutation::Conditional(Conditional { condition, change }) => {
-            // The leader keeps track of locks, delegations and stores by the changes that it sees itself.
+            // Only these changes may be wrapped: the leader tracks locks, delegations and stores by matching
+            // on unwrapped mutations.
             let is_allowed = match condition {
                 Condition::Before(_) => matches!(
                     **change,
@@ -104,7 +104,8 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
             NameChange::Exchange { a, b } => exchange(a, b),
             NameChange::Unlink { path, .. } => unlink(path, Use::Removes),
         },
-        // The former path is only a text: `newest_trashed` finds what a limited client may see.
+        // The former path is not resolved, so it needs no check: `newest_trashed` only finds entries that a
+        // limited client may see.
         Mutation::Undelete { path, to } => writer()
             .text(path, PATH_BYTES_MAX)
             .path(to, Use::Creates)
@@ -117,7 +118,7 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
             writer().invalid_if(is_long, "value: at most 32 KiB").path(path, how).text(name, NAME_BYTES_MAX)
         }
 
-        // Objects. Their code judges each key, by the limits of the client and of an S3 key together.
+        // Objects. The `objects` module checks each key against the limits of both the client and the S3 key.
         Mutation::PutObject(put) => {
             let (name, left_out): (&[u8], usize) = match &put.source {
                 Source::File { .. } | Source::Empty | Source::Present => (b"", 0),
@@ -171,11 +172,11 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
             .limited(Limited::Mutation(Metadata::limit_kept_orphans))
             .drops(|places| places.orphans(files))
             .also_on_full_disk(),
-        // A limited client copies the data instead.
+        // Limited clients may not clone; they copy the data instead.
         Mutation::BeginClone { file, .. } => unlimited(Need::Write).file(*file, FileUse::Prepares),
         Mutation::EndClone { to, .. } => unlimited(Need::Write).drops(|places| places.cloned(*to)),
 
-        // Locks. Only the client knows the random id of a holder.
+        // Locks. A holder's id needs no access check: it is random, and only its client knows it.
         Mutation::BeginLocks { name, .. } => {
             reader().invalid_if(name.len() > NAME_BYTES_MAX, "name: at most 255 bytes")
         }
@@ -197,7 +198,7 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
             .also_on_full_disk(),
         Mutation::Evict { .. } => unlimited(Need::Admin).since(Feature::Fences).also_on_full_disk(),
 
-        // The state judges these by the delegations of their sender.
+        // Delegation requests are checked against the sender's delegations when they are applied.
         Mutation::Delegation(request) => {
             let any =
                 writer().since(Feature::Delegations).limited(Limited::Mutation(Metadata::limit_delegation));
@@ -207,7 +208,8 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
                 DelegationRequest::DelegateUnderQuota { directory, .. } => {
                     any.since(Feature::WideDelegations).drops(|places| places.taken(*directory))
                 }
-                // Programs have already seen the changes of a batch.
+                // A full disk must not refuse a batch, because programs have already seen its changes
+                // succeed.
                 DelegationRequest::Batch { changes, .. } => {
                     let links = changes.iter().any(|change| matches!(change.kind, ChangeKind::Link { .. }));
                     let any = if links { any.since(Feature::WideDelegations) } else { any };
@@ -228,9 +230,9 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
             .event(true),
         Mutation::EmptyTrash { .. } => unlimited(Need::Write).also_on_full_disk().event(true),
 
-        // Holders of delegations create files by the policy of the directory. Attributes do not contain it.
-        // They contain the space that is left for a file, but mounts ask for that when a program opens it to
-        // write.
+        // Recall delegations, whose holders create files with the directory's policy. Caches stay valid:
+        // attributes do not contain the policy, and mounts refetch a file's remaining quota when it is opened
+        // for writing.
         Mutation::SetPolicy { path, .. } | Mutation::SetQuota { path, .. } => {
             unlimited(Need::Admin).path(path, Use::Covers)
         }

@@ -1,5 +1,5 @@
-//! The descriptions of all requests that are no `Mutation`. The matches have no wildcard, so a new one must
-//! be judged before it compiles.
+//! The descriptions of all requests other than mutations. The matches have no wildcard, so a new request does
+//! not compile until it is described.
 
 use super::Answerer::{LongPoll, Names, Process, State};
 use super::{Answerer, Description, FileUse, Limited, Use, describe_mutation};
@@ -18,17 +18,16 @@ fn reader<'a>(answerer: Answerer) -> Description<'a> {
     Description::new(Need::Read, answerer).limited(Limited::Within)
 }
 
-/// A question of an administrator.
+/// A read-only request of an administrator.
 fn admin_asks<'a>(answerer: Answerer) -> Description<'a> {
     Description::new(Need::Admin, answerer).event(false)
 }
 
-/// Describes a request.
 pub fn describe(request: &MasterRequest) -> Description<'_> {
     match request {
         MasterRequest::Mutate { mutation, .. } => describe_mutation(mutation),
         MasterRequest::Access(request) => describe_access(request),
-        // The master unwraps these, and judges the request in them.
+        // The master unwraps these requests, and checks the inner one.
         MasterRequest::As { .. } | MasterRequest::Cached(_) => unlimited(Need::Read),
 
         // Names. The last three answers may lack the last second of changes below the path.
@@ -51,7 +50,7 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
         MasterRequest::HealthReport | MasterRequest::Time | MasterRequest::Activity(_) => reader(Process),
         MasterRequest::Events(_) => reader(Process).since(Feature::Events),
 
-        // Objects. Their code judges each key, by the limits of the client and of an S3 key together.
+        // Objects. The `objects` module checks each key against the limits of both the client and the S3 key.
         MasterRequest::ListObjects(request) | MasterRequest::ListObjectsPlus(request) => reader(Names)
             .limited(Limited::Request(Metadata::limit_object_request))
             .conflicts(|state, _| state.conflict_of_listing(request)),
@@ -75,7 +74,8 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
         }
         MasterRequest::Orphans { .. } => reader(State).limited(Limited::Request(Metadata::limit_orphans)),
 
-        // Locks and delegations. Only the client knows the random id of a holder.
+        // Locks and delegations. A holder's id needs no access check: it is random, and only its client knows
+        // it.
         MasterRequest::Recalls { .. } => reader(LongPoll),
         MasterRequest::LockConflict { of, .. } => reader(LongPoll).file(of.file, FileUse::Reads),
         MasterRequest::DelegationRecalls { .. } => reader(LongPoll),
@@ -112,7 +112,7 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
         | MasterRequest::RemoveMaster { .. }
         | MasterRequest::ChangeMasters { .. }
         | MasterRequest::Backup { from: 0, .. } => unlimited(Need::Control),
-        // A backup is fetched in many pieces.
+        // A backup is fetched in many requests, and only the first is an event.
         MasterRequest::Backup { .. } => unlimited(Need::Control).event(false),
     }
 }

@@ -1,4 +1,4 @@
-//! What mounts can have in their caches, and which changes concern it.
+//! Determines which entries in the mounts' caches a change affects.
 
 use crate::requests::command::{Command, LogCommand, Reply};
 use crate::requests::{FileUse, Use, describe_mutation};
@@ -8,65 +8,64 @@ use common::wire::delegation::{Change, ChangeKind};
 use common::wire::path::Route;
 use common::{ChunkHandle, Code, FileId};
 
-/// A name or attributes that mounts can have in their caches, and that a change concerns.
+/// A cache entry of mounts (a name or an inode's attributes) that a change affects.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CachedPlace {
-    /// The directory with which mounts cache it. The attributes of a file belong to each directory that names it, and
+    /// The directory under which mounts cache the entry. The attributes of a file belong to each directory that names it, and
     /// those of a directory to itself. With a name, the attributes of the directory change as well.
     pub directory: FileId,
     /// The name that appears, leads elsewhere or disappears.
     pub name: Option<Vec<u8>>,
     /// The inode that has the name, or whose attributes change.
     pub inode: Option<FileId>,
-    /// How it changes.
     pub kind: PlaceKind,
 }
 
-/// How a change concerns a name or attributes.
+/// How a change affects a cache entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PlaceKind {
-    /// It does not change anything there, but its path leads through this name.
+    /// The entry stays as it is, but the change's path leads through it.
     Passed,
-    /// It changes what no path depends on.
+    /// The entry changes, but path resolution does not depend on it.
     Changed,
-    /// Paths depend on it: it is the mode or owner of a directory, or the name of a subdirectory.
+    /// The entry changes, and path resolution depends on it: a directory's mode or owner, or a subdirectory's
+    /// name.
     ChangedForPaths,
-    /// One client gets the whole directory for itself.
+    /// The whole directory is delegated to one client.
     Taken,
-    /// Something that is below this directory leaves it. Clients that are limited to the directory may not see it any more.
+    /// A subtree is moved out of this directory, so clients that are limited to the directory may no longer
+    /// see it.
     Left,
-    /// A directory that goes with its last entry loses some. If several changes together could take all,
-    /// none of them might know that it removes the directory. So these follow one another.
+    /// An implicit directory, which disappears with its last entry, loses entries. Changes that could empty
+    /// it together are serialized, or none of them would know that it removes the directory.
     Shrinks {
-        /// The number of entries that it loses.
+        /// The number of entries that the change removes.
         by: u64,
-        /// The number that it has.
+        /// The number of entries before the change.
         of: u64,
     },
 }
 
 impl PlaceKind {
-    /// Whether mounts have to drop the place. Otherwise it only orders changes, or ends leases.
+    /// Whether mounts must invalidate the entry. The other kinds only order changes, or end leases.
     pub fn is_dropped(self) -> bool {
         matches!(self, PlaceKind::Changed | PlaceKind::ChangedForPaths | PlaceKind::Taken)
     }
 }
 
-/// What an answer about a path contains.
+/// The cacheable parts of a lookup's result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found {
     /// The directory and the last name, if the path has one.
     pub name: Option<(FileId, Vec<u8>)>,
-    /// The inode, if there is one.
     pub inode: Option<FileId>,
-    /// Whether it is a directory.
     pub is_directory: bool,
-    /// The directory with which its attributes are cached. Those of a file without a name are not cached, nor those of a
-    /// file whose data changes without them.
+    /// The directory under which the inode's attributes are cached. `None` for a file that has no name, or is
+    /// being overwritten.
     pub home: Option<FileId>,
 }
 
-/// The places of a change.
+/// Collects the cache entries that a change affects.
 pub(crate) struct Places<'a> {
     pub state: &'a Metadata,
     tree: &'a Tree,
@@ -74,7 +73,8 @@ pub(crate) struct Places<'a> {
 }
 
 impl Places<'_> {
-    /// The last name in a path, or the first one that is missing; the attributes of its inode; and the names before it.
+    /// Adds a path's last name (or its first missing one) and that inode's attributes as changed, and the
+    /// names before it as traversed.
     pub fn name(&mut self, path: &[u8]) {
         let Ok(Route { from: mut at, names }) = Route::of(path) else { return };
         for (n, name) in names.iter().enumerate() {
@@ -93,12 +93,12 @@ impl Places<'_> {
         }
     }
 
-    /// An inode's attributes. `has_rights` tells whether its mode or owner changes.
+    /// Adds an inode's attributes. `has_rights` says whether its mode or owner changes.
     pub fn attr(&mut self, inode: Option<FileId>, has_rights: bool) {
         self.attr_but(inode, has_rights, None);
     }
 
-    /// The same without those that belong to a directory for which a name of the inode is in the list already.
+    /// Adds an inode's attributes under each of its directories except `named`, which is in the list already.
     fn attr_but(&mut self, inode: Option<FileId>, has_rights: bool, named: Option<FileId>) {
         let Some(inode) = inode.filter(|inode| self.tree.inodes.contains_key(inode)) else { return };
         let is_directory = self.tree.is_directory(inode);
@@ -109,8 +109,8 @@ impl Places<'_> {
         }
     }
 
-    /// The directories that an inode leaves when it gets the name `to`. The contents of files do not matter: each request for
-    /// them is judged.
+    /// Adds the directories out of which a directory is moved when it gets the path `to`. Moved files need
+    /// nothing: each request for their data is checked.
     fn left(&mut self, moved: Option<FileId>, to: &[u8]) {
         let Some(moved) = moved.filter(|moved| self.tree.is_directory(*moved)) else { return };
         let Ok(Route { from: mut new, mut names }) = Route::of(to) else { return };
@@ -126,7 +126,7 @@ impl Places<'_> {
         self.list.extend(left.map(place));
     }
 
-    /// The attributes of the inode at a path, and the names in the path.
+    /// Adds the attributes of the inode at a path as changed, and the path's names as traversed.
     pub fn attr_at(&mut self, path: &[u8]) {
         let Ok(Route { from: mut at, names }) = Route::of(path) else { return };
         for name in names {
@@ -138,7 +138,7 @@ impl Places<'_> {
         self.attr(Some(at), true);
     }
 
-    /// All names of the file that has the first changed name: they can get its new contents, too.
+    /// Adds all hard links of the file with the first changed name, since they can get the new contents, too.
     pub fn other_names(&mut self) {
         let last = self.list.iter().find(|place| place.kind != PlaceKind::Passed);
         if let Some((at, inode)) = last.and_then(|place| Some((place.directory, place.inode?)))
@@ -151,30 +151,33 @@ impl Places<'_> {
         }
     }
 
-    /// The attributes of the inode that was last deleted at a path, and what it leaves when it is restored as `to`.
+    /// Adds the attributes of the inode that was last deleted at `path`, and the directories that it leaves
+    /// when restored as `to`.
     pub fn trashed(&mut self, path: &[u8], to: &[u8]) {
         let inode = self.state.newest_trashed(None, path).ok().map(|(_, inode)| inode);
         self.attr(inode, false);
         self.left(inode, to);
     }
 
-    /// The attributes of the file that gets a fork.
+    /// Adds the attributes of the file to which a cloned chunk is appended.
     pub fn cloned(&mut self, fork: ChunkHandle) {
         self.attr(self.state.clones.get(&fork).map(|clone| clone.file), false);
     }
 
-    /// The attributes of open files in deleted trees. No mount is told when these lose their names, and without a name, their
-    /// changes concern no cache. So they leave the caches now, and do not return (`cacheable`).
+    /// Adds the attributes of open files in deleted trees. When the tree is purged, these files lose their
+    /// names without an invalidation, and later changes reach no cache. So they are invalidated now, and not
+    /// cached again (`cacheable`).
     pub fn orphans(&mut self, files: &[FileId]) {
         self.state.orphans_among(files).into_iter().for_each(|file| self.attr(Some(file), false));
     }
 
-    /// A directory that one client gets for itself.
+    /// Adds a directory that is being delegated.
     pub fn taken(&mut self, directory: FileId) {
         self.list.push(CachedPlace { directory, name: None, inode: None, kind: PlaceKind::Taken });
     }
 
-    /// A batch concerns only directories that nobody caches, but also the inodes to which names there lead.
+    /// Adds the attributes of the inodes that a batch changes. The delegated directories themselves are in no
+    /// cache.
     pub fn batch(&mut self, changes: &[Change]) {
         for change in changes {
             let (names, inode) = match &change.kind {
@@ -194,7 +197,7 @@ impl Places<'_> {
 }
 
 impl Metadata {
-    /// What mounts have to drop from their caches before a change is written to the log.
+    /// The cache entries that mounts must invalidate before a change is logged.
     pub fn places(&self, mutation: &Mutation) -> Vec<CachedPlace> {
         let change = describe_mutation(mutation);
         let mut places = Places { state: self, tree: &self.tree, list: vec![] };
@@ -202,7 +205,7 @@ impl Metadata {
             match used.how {
                 Use::Imitates | Use::Looks | Use::Enters | Use::Covers => {}
                 Use::Alters | Use::Guards => places.attr_at(&used.path),
-                // What is below a removed directory stays as it is: nobody reaches it by a path.
+                // Entries below a removed directory need no invalidation: no path reaches them.
                 Use::Ensures | Use::Creates | Use::Removes | Use::RemovesTree | Use::Moves => {
                     places.name(&used.path)
                 }
@@ -225,20 +228,20 @@ impl Metadata {
         places.list
     }
 
-    /// The same for `Command::Overwritten`.
+    /// The cache entries that `Command::Overwritten` affects.
     pub fn places_of_chunk(&self, handle: ChunkHandle) -> Vec<CachedPlace> {
         let mut places = Places { state: self, tree: &self.tree, list: vec![] };
         places.attr(self.chunks.get(&handle).map(|chunk| chunk.file), false);
         places.list
     }
 
-    /// Whether a change would change nothing, or the names that it uses do not allow it. Then nobody has to drop anything
-    /// for it.
+    /// Whether a dry run shows that a change has no effect, or fails because of its names. Then it needs no
+    /// invalidations.
     pub fn is_harmless(&self, command: &Command) -> bool {
         if let Command::Mutate { mutation, .. } | Command::MutateFor { mutation, .. } = command
             && matches!(mutation, Mutation::KeepOrphans { .. })
         {
-            // It changes no attributes, but ends their caching (`Places::orphans`).
+            // `KeepOrphans` changes no attributes, but ends their caching (`Places::orphans`).
             return false;
         }
         let mut trial = self.clone();
@@ -249,13 +252,13 @@ impl Metadata {
                 code,
                 Code::NotFound | Code::Exists | Code::NotEmpty | Code::IsADirectory | Code::NotADirectory
             ),
-            // A client gets a directory for itself.
+            // A delegation changes no inode, but must clear the directory from all caches.
             MasterReply::Delegation(_) => false,
             _ => !trial.has_just_changed(),
         }
     }
 
-    /// What an answer about a path contains that a mount could cache. Mounts look up one name at a time.
+    /// The parts of a lookup of this path that a mount could cache. Mounts look up one name at a time.
     pub fn cacheable(&self, path: &[u8]) -> Option<Found> {
         let Route { from, names } = Route::of(path).ok()?;
         let (name, inode) = match names[..] {

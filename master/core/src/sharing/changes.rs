@@ -1,5 +1,5 @@
 //! Recent changes by clients. When a program opens a file, its mount asks what other clients have changed, so
-//! that its kernel drops outdated cache entries.
+//! that its kernel invalidates outdated cache entries.
 
 use crate::{Limits, Metadata};
 use common::limits::CHANGES_KEPT_MS;
@@ -31,7 +31,7 @@ struct Change {
 }
 
 impl RecentChanges {
-    /// No changes yet: those up to this log time are unknown.
+    /// An empty history, which knows nothing of changes up to this log time.
     pub(crate) fn from(clock_ns: u64) -> RecentChanges {
         RecentChanges { changes: Vector::new(), complete_ns: clock_ns }
     }
@@ -81,8 +81,7 @@ impl Metadata {
     }
 
     /// What other clients have changed after a log time, but at most `CHANGES_KEPT_MS` ago. `files` is `None`
-    /// if there are too many, or not all are remembered. A limited client hears nothing of what was deleted
-    /// for good: nobody can say any more where it was.
+    /// if there are too many, or not all are remembered. A limited client does not get purged inodes, whose former location is unknown.
     pub(crate) fn changes_for(&self, by: Option<&Limits>, client: ClientId, since_ns: u64) -> ChangedFiles {
         let recent = &self.recent_changes;
         let since_ns = since_ns.max(self.clock_ns.saturating_sub(CHANGES_KEPT_MS * 1_000_000));

@@ -2,13 +2,12 @@
 //! batches in which such clients send their changes.
 //!
 //! - While a directory is delegated, requests of all other clients about names in it are refused (`conflicts.rs`).
-//!   The leader then has the holder return it.
+//!   The leader then recalls the delegation.
 //! - A batch is carried out as a whole or not at all, and only once: each holder numbers its batches.
 //! - The masters never have a reason to refuse a change of a holder, because nobody else can change the directory.
 //!   Where snapshots or the sticky bit could be such a reason, nothing is delegated, nor where new inodes can inherit
 //!   access control lists, nor while a store that their files can use is crowded.
-//! - Batches count towards quotas, but no quota refuses them. So a directory is delegated only while its quotas have
-//!   room (`quotas.rs`).
+//! - Batches count towards quotas, but no quota refuses them. So a directory is delegated only while its quotas have headroom (`quotas.rs`).
 //! - A client that is limited to a directory gets delegations only there, and returns them before they leave it.
 
 mod batch;
@@ -33,7 +32,7 @@ use imbl::OrdMap;
 /// After a client had to return a directory, nobody gets the delegation for this long by the log's time. Clients that
 /// take turns would only have to recall it from each other.
 const CONTENDED_NS: u64 = 10_000_000_000;
-/// Number of directories for which this is remembered.
+/// Maximum number of directories that are remembered as contended.
 const CONTENDED_MAX: usize = 4096;
 /// Maximum number of registered clients.
 const HOLDERS_MAX: usize = 4096;
@@ -45,24 +44,23 @@ const STICKY: u32 = 0o1000;
 /// A client that may have delegations.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct DelegationHolder {
-    /// Its name, for administrators.
+    /// The client's name, for administrators.
     name: String,
-    /// The id under which it sends its requests.
+    /// The id under which the holder sends its requests.
     client: ClientId,
-    /// Number of its last batch.
+    /// The number of the last batch that was applied.
     batch: u64,
     /// Reserved inode numbers, in ascending order: the next one, and the end of the range.
     numbers: Vec<(u64, u64)>,
-    /// The number of its delegations.
+    /// The number of directories that are delegated to this holder.
     directories: u32,
 }
 
-/// All delegations.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Delegations {
     holders: OrdMap<ClientId, DelegationHolder>,
     directories: OrdMap<FileId, ClientId>,
-    /// The same by client.
+    /// An index of `directories` by holder.
     held: OrdMap<(ClientId, FileId), ()>,
     /// Log time at which a client last had to return a directory.
     contended: OrdMap<FileId, u64>,
@@ -76,7 +74,7 @@ impl Delegations {
         }
     }
 
-    /// A directory is returned or removed.
+    /// Ends the delegation of a directory that is returned or removed.
     pub(crate) fn take(&mut self, directory: FileId) {
         if let Some(holder) = self.directories.remove(&directory) {
             self.held.remove(&(holder, directory));
@@ -126,7 +124,8 @@ impl Delegations {
         Ok(MasterReply::Done)
     }
 
-    /// `recalled_ns` is the log time if another client needs them.
+    /// Ends the delegations that a holder returns. `recalled_ns` is the log time if they were recalled for
+    /// another client.
     fn give_back(
         &mut self,
         holder: ClientId,
@@ -143,7 +142,7 @@ impl Delegations {
             self.take(*directory);
             if let Some(clock_ns) = recalled_ns {
                 if self.contended.len() >= CONTENDED_MAX {
-                    // Directories that clients take turns with will be noticed again.
+                    // Forgetting is harmless: the next recall marks a contended directory again.
                     self.contended = OrdMap::new();
                 }
                 self.contended.insert(*directory, clock_ns);
@@ -176,7 +175,7 @@ impl Delegations {
         }
     }
 
-    /// Uses a reserved number. It and those below it cannot be used again.
+    /// Consumes a reserved inode number, and all reserved numbers below it.
     fn take_number(&mut self, holder: ClientId, inode: FileId) -> Answer<()> {
         let numbers = &mut self.holders.get_mut(&holder).expect("the caller found it").numbers;
         numbers.retain(|(_, end)| inode.0 < *end);
@@ -262,7 +261,8 @@ impl Metadata {
                     (by, &reply)
                 {
                     self.homes.extend(files.iter().map(|(file, _)| (*file, by.root)));
-                    // A mount can use these files in any directory, so only the quotas of its own are certain.
+                    // A mount can use reserved files in any directory, so charge them to the quotas of its
+                    // root, which always apply.
                     files.iter().for_each(|(file, _)| self.charge(*file, by.root));
                 }
                 Ok(reply)
@@ -331,14 +331,14 @@ impl Metadata {
         if files > 0 {
             let like = inode_path(like);
             for n in 0..u64::from(files) {
-                // Each chunk gets replicas of its own.
+                // Vary the salt, so that the chunks are placed independently.
                 match self.reserve_file(&like, near, salt.wrapping_add(n), now) {
                     Ok(MasterReply::AttrAndChunk { attr, chunk: Some(chunk) }) => {
                         chunk_bytes = attr.chunk_bytes;
                         made.push((attr.file, chunk));
                     }
                     Ok(_) => unreachable!("it has a chunk"),
-                    // There is space for some.
+                    // Return the files for which there was space.
                     Err(_) if !made.is_empty() => break,
                     Err(refusal) => return Err(refusal),
                 }

@@ -20,17 +20,17 @@ use std::sync::Arc;
 /// After a client had to return a part of a file, nobody gets the whole file for this long by the log's time.
 /// Clients that take turns would only have to recall it from each other.
 const CONTENDED_NS: u64 = 10_000_000_000;
-/// Number of files for which this is remembered.
+/// Maximum number of files that are remembered as contended.
 const CONTENDED_MAX: usize = 4096;
-/// Most claims in one page. Each one's path has to be searched for.
+/// Maximum number of claims in a page. It is low because finding each file's path is slow.
 const LOCKS_PAGE_MAX: u32 = 256;
 
 /// A client that may have claims.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Holder {
-    /// Its name, for administrators.
+    /// The client's name, for administrators.
     pub name: String,
-    /// The number of its claims.
+    /// The number of claims that the client holds.
     pub(crate) claims: u32,
 }
 
@@ -46,22 +46,20 @@ pub struct Claim {
 /// A claim that conflicts with another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LockConflict {
-    /// The client that has it.
     pub holder: ClientId,
-    /// The conflicting range.
     pub range: LockRange,
     /// Whether the client got more than it asked for, and so may not need this range.
     pub wide: bool,
 }
 
-/// What an image contains of the locks.
+/// The lock tables, as they are saved in a Raft snapshot.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LockTables {
     pub holders: OrdMap<ClientId, Holder>,
     pub claims: OrdMap<(Lockable, ClientId), Claim>,
     /// Log time at which a client last had to return a claim.
     pub contended: OrdMap<Lockable, u64>,
-    /// The state is cloned often, and fences are rare.
+    /// In an `Arc`, because the state is cloned often and fences rarely change.
     pub fences: Arc<Fences>,
 }
 
@@ -100,7 +98,7 @@ impl Locks {
         self.holder(holder).map(drop)
     }
 
-    /// The ids under which the stores must take no writes.
+    /// The client ids whose writes the stores must refuse.
     pub fn fences(&self) -> &Fences {
         &self.tables.fences
     }
@@ -113,7 +111,8 @@ impl Locks {
         self.fences().stopping(holder).is_some()
     }
 
-    /// A client returns all its claims. One that is fenced may still have writes on their way, so its claims stay.
+    /// Releases all claims of a client at its request. A fenced client may still have writes in flight, so
+    /// its claims stay.
     pub(crate) fn leave(&mut self, holder: ClientId) {
         if !self.is_fenced(holder) {
             self.end(holder);
@@ -211,7 +210,8 @@ impl Locks {
         Ok(reply)
     }
 
-    /// Returns all of a claim but `keep`. `recalled_ns` is the log time if another client needs it.
+    /// Releases a claim, except for the ranges in `keep`. `recalled_ns` is the log time if the claim was
+    /// recalled for another client.
     pub(crate) fn unclaim(
         &mut self,
         holder: ClientId,
@@ -227,7 +227,7 @@ impl Locks {
         self.put_claim(of, holder, kept);
         if let Some(clock_ns) = recalled_ns {
             if self.tables.contended.len() >= CONTENDED_MAX {
-                // Files that clients take turns with will be noticed again.
+                // Forgetting is harmless: the next recall marks a contended file again.
                 self.tables.contended.clear();
             }
             self.tables.contended.insert(of, clock_ns);

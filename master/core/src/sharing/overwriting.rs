@@ -1,5 +1,5 @@
-//! Files that programs overwrite. Their writers announce that before they write, once for a while. So the times change
-//! also if a writer dies before its report.
+//! Tracks files that are being overwritten in place. A writer announces a period of overwrites in advance, so
+//! the file's times change even if the writer dies before it reports them.
 
 use crate::Metadata;
 use bincode::{Decode, Encode};
@@ -7,18 +7,18 @@ use common::wire::client_master::OVERWRITING_MS;
 use common::{ChunkHandle, ClientId, FileId};
 use imbl::OrdMap;
 
-/// These files, and until when nobody may take data of them for current that was read before.
+/// The files that are being overwritten, whose cached data clients must not trust.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Overwriting {
     files: OrdMap<FileId, Mark>,
-    /// The same by time. No two log entries have the same time.
+    /// An index of `files` by expiry. The keys are unique, because no two log entries have the same time.
     ends: OrdMap<u64, FileId>,
 }
 
-/// What is known of such a file.
+/// An announced period of overwrites to one file.
 #[derive(Clone, Copy, Debug, Encode, Decode)]
 pub(crate) struct Mark {
-    /// Log time at which it ends.
+    /// Log time at which the period ends.
     until_ns: u64,
     /// The writer; `None` if there are several.
     by: Option<ClientId>,
@@ -43,8 +43,8 @@ impl Overwriting {
         &self.files
     }
 
-    /// A client has reported a write. If no other one writes to the file, its time is final. Returns whether the file was
-    /// being overwritten.
+    /// Handles a write report, which ends the overwrite period if the reporter is the only writer. Returns
+    /// whether the file was being overwritten.
     pub fn on_report(&mut self, file: FileId, by: Option<ClientId>, mtime_ns: i64) -> bool {
         let Some(mark) = self.remove(file) else { return false };
         if mark.by.is_none() || mark.by != by {
@@ -55,7 +55,7 @@ impl Overwriting {
 }
 
 impl Metadata {
-    /// A client will write to a file for a while without a report.
+    /// Begins a period in which a client may overwrite a file without reporting each write.
     pub(crate) fn begin_overwriting(
         &mut self,
         file: FileId,
@@ -75,8 +75,8 @@ impl Metadata {
         self.overwriting.put(file, Mark { until_ns, by, mtime_ns: mtime_ns.map(|_| new) });
     }
 
-    /// Ends what is over. Its last writes may never be reported, so the times change here: mounts and incremental copies
-    /// must not take what they have for current. Returns whether there was any.
+    /// Ends the expired overwrite periods. Their last writes may never be reported, so this advances the
+    /// files' times, for the sake of caches and incremental backups. Returns whether any file changed.
     pub(crate) fn end_overwriting(&mut self) -> bool {
         let mut any = false;
         while let Some((until_ns, file)) = self.overwriting.ends.get_min().copied()

@@ -20,7 +20,7 @@ pub struct RecentTruncations {
     latest: Vector<Truncation>,
 }
 
-/// A file uses less of a chunk than before, or none of it; and the chunk's primary at that time.
+/// A chunk that was shortened or released by its file, and its primary at that time.
 #[derive(Clone, Copy, Debug)]
 struct Truncation {
     handle: ChunkHandle,
@@ -51,9 +51,9 @@ impl Metadata {
         self.recent_truncations.push(Truncation { handle, primary });
     }
 
-    /// What the leader of a term tells a store at a renewal: up to which truncation the store is informed
-    /// then, and which truncated chunks concern it that it had not heard of. The latter is `None`
-    /// if it is unknown, for example because another leader informed the store last, whose numbers differ.
+    /// For a lease renewal: the store's new cursor, and its chunks that were truncated since the cursor
+    /// `heard`. The list is `None` if it is unknown, for example because the cursor comes from another
+    /// leader.
     pub fn truncations_for(
         &self,
         store: StoreId,

@@ -19,7 +19,7 @@ pub(crate) struct Snapshot {
     pub tree: Tree,
 }
 
-/// What a snapshot has besides its tree.
+/// A snapshot's properties, without its tree.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct SnapshotHead {
     pub root: FileId,
@@ -28,7 +28,7 @@ pub(crate) struct SnapshotHead {
     pub taken_ns: i64,
     /// Chunks with this handle and later ones are newer than the snapshot.
     pub next_chunk: u64,
-    /// Number and bytes of the chunks that only snapshots need, this one being the latest of them.
+    /// Number and bytes of the chunks that only snapshots need, and for which this snapshot is the latest.
     pub kept: (u64, u64),
 }
 
@@ -43,7 +43,8 @@ impl Snapshot {
         handle.counter() < self.head.next_chunk && self.holds_file(file)
     }
 
-    /// The same for any chunk: it may have left its file before the snapshot was taken.
+    /// Whether the snapshot contains a chunk. Unlike `holds_live`, this handles chunks that left their file
+    /// before the snapshot.
     pub(crate) fn holds(&self, handle: ChunkHandle, file: FileId) -> bool {
         let part_of = |body: &FileBody| body.parts().iter().any(|p| p.handle == handle);
         self.holds_live(handle, file) && self.tree.file(file).is_some_and(part_of)
@@ -64,7 +65,7 @@ pub(crate) struct Forking {
     to: ChunkHandle,
 }
 
-/// What an image contains of the snapshots.
+/// The tables of directory snapshots, as they are saved in a Raft snapshot.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SnapshotTables {
     pub snapshots: OrdMap<u64, Snapshot>,
@@ -79,7 +80,6 @@ pub(crate) struct SnapshotTables {
     pub forking_at: OrdMap<(ChunkHandle, StoreId), ()>,
 }
 
-/// All snapshots.
 #[derive(Clone, Debug)]
 pub(crate) struct Snapshots {
     tables: SnapshotTables,
@@ -87,7 +87,6 @@ pub(crate) struct Snapshots {
     origins: OrdMap<ChunkHandle, (ChunkHandle, u64)>,
 }
 
-/// Anybody may read the snapshots, by their numbers.
 impl std::ops::Deref for Snapshots {
     type Target = OrdMap<u64, Snapshot>;
 
@@ -180,7 +179,7 @@ impl Snapshots {
         }
     }
 
-    /// A chunk whose latest snapshot is deleted.
+    /// A kept chunk whose snapshot has been deleted, with that snapshot's number.
     pub fn leftover(&self) -> Option<(u64, ChunkHandle)> {
         // There are few snapshots, and each is skipped in one step.
         let mut from = 0;
@@ -193,15 +192,15 @@ impl Snapshots {
         None
     }
 
-    /// Passes a leftover on to the next older snapshot that needs it. Returns `false` if it has to be
-    /// deleted.
+    /// Reassigns a chunk of a deleted snapshot to the next older snapshot that needs it. Returns `false` if
+    /// the chunk has to be deleted.
     pub fn pass_on(&mut self, number: u64, handle: ChunkHandle, chunks: &Chunks) -> bool {
         self.tables.kept.remove(&(number, handle));
         let Some(file) = chunks.get(&handle).map(|c| c.file) else { return true };
         let origin = self.origin_of(handle);
         let of = origin.map_or(handle, |(of, _)| of);
         let heir = self.range(..number).rev().find(|(_, s)| s.holds(of, file)).map(|(n, _)| *n);
-        // Not if an older fork serves that snapshot.
+        // The older snapshot does not need this chunk if an older fork serves it.
         let heir = heir.filter(|heir| self.fork_for(*heir, of).is_none_or(|fork| fork == handle));
         let Some(heir) = heir else { return false };
         if let Some(key) = origin {
@@ -226,12 +225,12 @@ impl Snapshots {
         self.tables.forking.insert(handle, Forking { epoch, to });
     }
 
-    /// These stores may hold the unfinished fork `to` from now on.
+    /// Records that these stores may hold the unfinished fork `to`.
     pub fn allow_fork(&mut self, to: ChunkHandle, stores: &[StoreId]) {
         self.tables.forking_at.extend(stores.iter().map(|store| ((to, *store), ())));
     }
 
-    /// The fork `to` is no longer unfinished. Returns the stores that may hold it.
+    /// Removes and returns the list of stores that may hold the unfinished fork `to`.
     pub fn take_forking_at(&mut self, to: ChunkHandle) -> Vec<StoreId> {
         let stores: Vec<StoreId> =
             self.tables.forking_at.range(of_chunk(to)).map(|(key, ())| key.1).collect();
@@ -255,7 +254,7 @@ impl Snapshots {
         }
     }
 
-    /// Lets all stores delete a fork that they may have created.
+    /// Orders the deletion of a fork on all stores that may have created it.
     pub fn discard_fork(&mut self, to: ChunkHandle, removals: &mut Removals) {
         for store in self.take_forking_at(to) {
             removals.order_deletion(store, to, Epoch::DELETED);
@@ -276,7 +275,7 @@ impl Metadata {
     /// itself.
     pub fn as_of(&self, number: u64, handle: ChunkHandle) -> ChunkHandle {
         if number == 0 {
-            // Forks belong to snapshots.
+            // The live tree never uses forks.
             return handle;
         }
         self.snapshots.fork_for(number, handle).unwrap_or(handle)

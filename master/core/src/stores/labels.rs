@@ -1,4 +1,5 @@
-//! Which stores a policy's label allows: those that have it as their own, and those whose rack begins with it.
+//! Placement labels. A policy's label allows the stores with exactly that label, and those whose rack name
+//! begins with it.
 
 use super::Stores;
 use crate::{Answer, require_rules};
@@ -9,7 +10,7 @@ use std::collections::BTreeSet;
 /// How many racks, and how many labels, a refusal lists.
 const NAMED: usize = 10;
 
-/// Whether a label allows a store in this rack with this label of its own.
+/// Whether a policy's `label` allows a store in `rack` whose own label is `own`.
 pub(crate) fn allows(label: &str, rack: &str, own: &str) -> bool {
     rack.starts_with(label) || own == label
 }

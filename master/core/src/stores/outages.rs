@@ -84,7 +84,6 @@ impl Stores {
         self.tables.declared_lost.contains_key(&store)
     }
 
-    /// The stores that are declared lost.
     pub fn declared_lost(&self) -> impl Iterator<Item = StoreId> {
         self.tables.declared_lost.keys().copied()
     }
@@ -105,7 +104,7 @@ impl Stores {
         self.tables.details.remove(&store);
         self.tables.positions.remove(&store);
         self.tables.labels.remove(&store);
-        // Its open instructions are dropped like those of stores that are declared lost.
+        // Count the store as lost, so that its pending deletions are discarded.
         self.tables.declared_lost.insert(store, ());
         if !self.has_stores(server) {
             self.tables.draining.remove(&server);
@@ -127,7 +126,6 @@ impl Metadata {
         self.stores.tables.draining.keys().copied().filter(|server| self.stores.has_stores(*server))
     }
 
-    /// Whether a store is declared lost.
     pub fn is_declared_lost(&self, store: StoreId) -> bool {
         self.stores.is_declared_lost(store)
     }

@@ -6,7 +6,7 @@ use common::wire::chunk_master::Register;
 use common::{Code, ServerId, SessionId, StoreId};
 
 impl Stores {
-    /// Ends all leases, and skips this many numbers of chunkservers and versions of the store table.
+    /// Ends all leases after a recovery, and skips this many chunkserver ids and versions of the store table.
     pub(crate) fn begin_generation(&mut self, generation: u16, servers: u32, versions: u64) {
         let tables = &mut self.tables;
         tables.version += versions;

@@ -1,5 +1,5 @@
-//! What stores report of themselves: where they are, for administrators, and how far their logs have come. A
-//! store whose log ends earlier was set back to an older image, and does not register.
+//! Records the location of each store, for administrators, and the position of its log. A store whose log
+//! ends before that position was restored from an older disk image, and does not register.
 
 use super::Stores;
 use crate::{Answer, Metadata, page, require, require_rules};
@@ -7,7 +7,7 @@ use common::wire::chunk_master::{StoreDetails, StoreReply};
 use common::{Code, Feature, Rules, SessionId, StoreId};
 
 impl Stores {
-    /// Remembers what a store reports of itself.
+    /// Records a store's host, directory, disk and version.
     pub(crate) fn record_details(
         &mut self,
         rules: Rules,
@@ -20,12 +20,12 @@ impl Stores {
         Ok(StoreReply::Done)
     }
 
-    /// What a store has reported of itself, if anything.
+    /// The host, directory, disk and version that a store has reported.
     pub fn details(&self, store: StoreId) -> Option<&StoreDetails> {
         self.tables.details.get(&store)
     }
 
-    /// The same for the stores after this one, at most `limit`.
+    /// A page of the details of the stores after `after`.
     pub fn list_details(&self, after: StoreId, limit: usize) -> Vec<(StoreId, StoreDetails)> {
         let rest = self.tables.details.range(StoreId(after.0.saturating_add(1))..);
         let bytes =
@@ -40,7 +40,7 @@ impl Stores {
     }
 
     /// Within a lease the position only increases, since reports can overtake each other. The first report of a lease
-    /// can lower it: an administrator has accepted an older image then.
+    /// can lower it: an administrator has accepted an older disk image then.
     pub(crate) fn record_position(
         &mut self,
         rules: Rules,

@@ -8,7 +8,7 @@ use common::wire::client_master::{Policy, Space};
 use common::{ServerId, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The space of the trash is needed when a store is fuller than this, in thousandths.
+/// Above this utilization, in thousandths, a store is crowded, and trash is deleted early.
 pub const CROWDED_PER_MILLE: u64 = 900;
 
 /// The use in bytes up to which a store gets new chunks (`has_space`).
@@ -25,7 +25,8 @@ fn excess(Register { capacity, used, .. }: &Register) -> u64 {
     )
 }
 
-/// The most data of which this many replicas can be stored, if each must be in another one of these `rooms`.
+/// The most data that can be stored with this many replicas, each in a different failure domain. `rooms` has
+/// the space of each domain.
 fn storable(rooms: &[u64], replicas: u64) -> u64 {
     let fits = |bytes: u64| {
         let sum: u128 = rooms.iter().map(|room| u128::from(*room.min(&bytes))).sum();
@@ -40,7 +41,7 @@ fn storable(rooms: &[u64], replicas: u64) -> u64 {
     low
 }
 
-/// The same for the total and the free space.
+/// Applies `storable` to the total and the free space.
 fn storable_space<K>(places: &BTreeMap<K, Space>, replicas: u64) -> Space {
     let of = |bytes: fn(&Space) -> u64| storable(&places.values().map(bytes).collect::<Vec<_>>(), replicas);
     Space { total: of(|space| space.total), free: of(|space| space.free) }
@@ -58,7 +59,7 @@ impl Stores {
             .map(|(_, store)| store)
     }
 
-    /// The number of their servers.
+    /// The number of servers on which new chunks with this policy can be placed.
     pub(crate) fn servers_for(&self, policy: &Policy) -> u64 {
         self.stores_for(policy).map(|store| store.server).collect::<BTreeSet<ServerId>>().len() as u64
     }
@@ -75,7 +76,7 @@ impl Stores {
         storable_space(&self.space_by(policy, |store| store.server), replicas)
     }
 
-    /// The same if each replica has a rack of its own. `None` if there are fewer racks than replicas.
+    /// Like `space_for`, if each replica has a rack of its own. `None` if there are fewer racks than replicas.
     pub(crate) fn space_across_racks(&self, replicas: u64, policy: &Policy) -> Option<Space> {
         let racks = self.space_of_racks(policy);
         (racks.len() as u64 >= replicas).then(|| storable_space(&racks, replicas))
@@ -103,18 +104,18 @@ impl Stores {
         places
     }
 
-    /// The stores in service that are too full, each with the bytes by which it is.
+    /// The stores in service that are too full, each with its excess bytes.
     pub fn crowded(&self) -> impl Iterator<Item = (StoreId, u64)> {
         let in_service = self.all().filter(|(_, store)| store.session().is_some());
         in_service.map(|(id, store)| (id, excess(&store.register))).filter(|(_, bytes)| *bytes > 0)
     }
 
-    /// These bytes together.
+    /// The sum of the excess bytes of all crowded stores.
     pub fn excess_bytes(&self) -> u128 {
         self.crowded().map(|(_, bytes)| u128::from(bytes)).sum()
     }
 
-    /// Whether such a store is among those for new chunks with this policy.
+    /// Whether any store that this policy may use is crowded.
     pub(crate) fn is_crowded_for(&self, policy: &Policy) -> bool {
         self.stores_for(policy).any(|store| excess(&store.register) > 0)
     }

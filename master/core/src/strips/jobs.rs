@@ -48,7 +48,7 @@ pub(crate) fn begin(
     state.config_for_store(handle)
 }
 
-/// Whether a report would change anything. Stores repeat theirs.
+/// Whether a job still waits for this report. Stores resend their reports, so it may be a duplicate.
 pub(crate) fn awaits(
     state: &Metadata,
     handle: ChunkHandle,
@@ -77,7 +77,7 @@ fn is_witness(plan: &JobPlan, store: StoreId) -> bool {
     matches!(plan, JobPlan::Encode { witness, .. } if *witness == store)
 }
 
-/// A part of a job has ended.
+/// Applies a store's report that its task in a job has ended.
 pub(crate) fn on_report(
     state: &mut Metadata,
     (handle, epoch): (ChunkHandle, Epoch),
@@ -174,7 +174,7 @@ fn switch(state: &mut Metadata, handle: ChunkHandle, plan: JobPlan, coding: Codi
     state.discard_old_copies(handle);
 }
 
-/// What a store has to do in all jobs.
+/// A store's tasks in all running jobs.
 pub(crate) fn parts_of(state: &Metadata, store: StoreId) -> Vec<JobPart> {
     let mut parts = vec![];
     for (&handle, job) in &state.jobs {

@@ -43,7 +43,7 @@ fn rack_max(state: &Metadata, code: ErasureCode, label: &str) -> usize {
     if racks(state, label).len() > 1 { code.parity() } else { code.strips() }
 }
 
-/// How many servers more there are than a code needs, or what the cluster lacks for it.
+/// The number of servers beyond those that a code needs, or a message that says what the cluster lacks.
 fn spare_servers(state: &Metadata, code: ErasureCode, label: &str) -> Result<usize, String> {
     let (racks, rack_max, strips) = (racks(state, label), rack_max(state, code, label), code.strips());
     let servers = racks.values().flatten().collect::<BTreeSet<_>>().len();
@@ -70,7 +70,8 @@ pub(crate) fn of(state: &Metadata, tree: &Tree, inode: FileId) -> Option<Erasure
     tree.upwards(inode).find_map(|directory| state.erasure_policies.get(&directory)).copied()
 }
 
-/// The policy of a path, and what is coded. Only the leading master knows what waits.
+/// The erasure policy at a path, and the totals of coded chunks. The leader adds the chunks that wait for
+/// conversion.
 pub fn erasure_report(state: &Metadata, path: &[u8]) -> Answer<ErasureReport> {
     let inode = state.tree.resolve(path)?;
     let policy = of(state, &state.tree, inode);

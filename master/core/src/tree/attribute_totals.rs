@@ -6,7 +6,7 @@ use common::FileId;
 use imbl::OrdMap;
 use std::collections::BTreeMap;
 
-/// The sums of the directories that have any. They follow from the inodes, so they are not stored.
+/// The bytes of extended attributes below each directory that has any. Derived from the inodes, so not saved.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AttributeTotals(OrdMap<FileId, u64>);
 
@@ -21,7 +21,7 @@ impl AttributeTotals {
         }
         let mut totals = OrdMap::new();
         for (directory, bytes) in own {
-            // The directories of a damaged image can form a circle.
+            // In a damaged Raft snapshot, the directories can form a cycle.
             for at in tree.upwards(directory).take(tree.inodes.len()) {
                 *totals.entry(at).or_default() += bytes;
             }

@@ -12,7 +12,8 @@ const NS_PER_S: i64 = 1_000_000_000;
 pub(crate) struct DataTimes {
     /// The second since 1970 in which the data changed.
     seconds: Packed<FileId, u32>,
-    /// Whether times are added. Each entry of the log sets this first.
+    /// Whether new times are recorded, which only age-based policies need. Set at the start of each log
+    /// entry.
     keeps_new_ones: bool,
 }
 
@@ -53,7 +54,8 @@ impl Tree {
             && !self.data_times.seconds.contains_key(&id)
         {
             let second = second_of(self.inodes[&id].ctime_ns);
-            // Programs that copy a file set its mode and times at once. That takes no memory.
+            // Within the same second nothing is stored, so copying a file and setting its mode costs no
+            // memory.
             if second < second_of(now) {
                 self.data_times.put(id, second);
             }

@@ -6,24 +6,24 @@ use common::wire::client_master::{FileKind, Owner};
 use common::{ChunkHandle, FileId};
 use std::collections::BTreeSet;
 
-/// Stands for no directory.
+/// The parent of an inode that has no name.
 pub(crate) const NOWHERE: FileId = FileId(0);
 
 /// A bit of `Inode::mode` that is no permission: the access time was set, and equals the modification time.
 /// So the inode needs no `Extra`.
 const TIMES_AGREE: u16 = 0o10000;
 
-/// Two more such bits, for `Origin::Put` and `Origin::Key`.
+/// The bits of `Inode::mode` for `Origin::Put` and `Origin::Key`.
 const PUT: u16 = 0o20000;
 const KEY: u16 = 0o40000;
 
-/// What an inode has to do with objects.
+/// Whether an inode was created through the object interface.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
-    /// Nothing.
+    /// Created or changed through the file interface.
     Other,
-    /// A put has created it, and it still has the name and mode that it got then. If it is a directory, only
-    /// requests about objects have changed its entries, and it goes with the last one.
+    /// Created by a put, and neither renamed nor given other attributes since. Such a directory is implicit:
+    /// only object requests have changed its entries, and it is removed with the last one.
     Put,
     /// A directory that was put as a key with `/` at its end, and stays until that key is deleted.
     Key,
@@ -39,9 +39,7 @@ pub struct Inode {
     mode: u16,
     /// Whether the last chunk of the file is not sealed. The file's length is then as last reported.
     pub(crate) open: bool,
-    /// Owner.
     pub uid: u32,
-    /// Group.
     pub gid: u32,
     /// Number of the policy that a file was created with; 0 for other inodes.
     pub(crate) policy: u32,
@@ -52,30 +50,25 @@ pub struct Inode {
     /// The owning directory, whose quota counts the inode. If several directories name it, one of them.
     /// `NOWHERE` without a name.
     pub(crate) parent: FileId,
-    /// The contents.
     pub body: Body,
 }
 
 /// The contents of an inode.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Body {
-    /// A file with its chunks.
     File(FileBody),
     /// A directory. Its entries are in `Tree::dentries`.
     Directory {
-        /// Number of entries.
         entries: u64,
         /// Number of entries that are directories.
         directories: u64,
     },
-    /// A symlink.
     Symlink {
-        /// The path that it points to.
+        /// The path to which the symlink points.
         target: Box<[u8]>,
     },
     /// A device, FIFO or socket. It has no contents: the kernel of the machine that opens it implements it.
     Special {
-        /// Its kind.
         kind: FileKind,
         /// The device number, in the kernel's encoding.
         device: u32,
@@ -146,7 +139,6 @@ struct Many {
 /// One chunk of a file, or a hole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct FilePart {
-    /// The chunk.
     pub handle: ChunkHandle,
     /// Length in bytes.
     pub length: u64,
@@ -314,7 +306,7 @@ impl Inode {
         self.mode = self.mode & !(PUT | KEY) | bits;
     }
 
-    /// Its name, attributes or entries have changed: sets the change time, and ends `Origin::Put`.
+    /// After a change of the inode's name, attributes or entries: sets the change time, and ends `Origin::Put`.
     pub(crate) fn on_change(&mut self, now: i64) {
         self.ctime_ns = now;
         self.mode &= !PUT;

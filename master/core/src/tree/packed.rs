@@ -166,7 +166,7 @@ mod tests {
         }
     }
 
-    /// The same random changes are made to a map of the standard library. Clones must not change.
+    /// Compares random changes against a `BTreeMap`. Clones must not change.
     #[test]
     fn a_packed_map_behaves_like_a_standard_map() {
         for seed in 0..200u64 {

@@ -10,7 +10,6 @@ pub(crate) struct FilePolicies {
     numbers: OrdMap<Policy, u32>,
 }
 
-/// Anybody may read the policies.
 impl std::ops::Deref for FilePolicies {
     type Target = OrdMap<u32, Policy>;
 
@@ -34,7 +33,7 @@ impl FilePolicies {
         })
     }
 
-    /// Forgets the policy that was added when there were `count`, if any was.
+    /// Undoes the last `intern`, if it made the table longer than `count`.
     pub fn forget_new(&mut self, count: usize) {
         if let Some(policy) = self.by_number.remove(&(count as u32)) {
             self.numbers.remove(&policy);

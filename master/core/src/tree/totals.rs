@@ -39,7 +39,7 @@ impl std::ops::Add for Totals {
     }
 }
 
-/// Stops at zero.
+/// Saturates at zero.
 impl std::ops::Sub for Totals {
     type Output = Totals;
 
@@ -69,7 +69,8 @@ impl Tree {
         }
     }
 
-    /// The totals of these inodes change, which are those of `upwards`.
+    /// Notes for the ledger that the totals of a deleted tree have changed. `upwards` is an inode with its
+    /// ancestors.
     pub(super) fn on_weighed(&mut self, upwards: &[FileId]) {
         self.reweighed.extend(upwards.last().filter(|top| **top != ROOT));
     }

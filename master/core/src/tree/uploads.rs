@@ -1,4 +1,4 @@
-//! The index of the directories that have uploads in parts.
+//! The index of the directories that have multipart uploads.
 
 use super::Tree;
 use common::FileId;

@@ -1,4 +1,4 @@
-//! Changes that are under way: which mounts have to drop what for them, and when they may be logged.
+//! Pending changes: which cache entries mounts must invalidate for them, and when they may be logged.
 
 use super::{Author, CacheLeases};
 use crate::{CachedPlace, Metadata, PlaceKind};
@@ -7,18 +7,18 @@ use common::wire::path::{entry_path, inode_path};
 use common::{FileId, Mutant, Span, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A change that waits longer for others of the same directory goes before all that come later.
+/// A change that has been blocked by conflicting changes for longer than this takes priority over later ones.
 const PATIENCE: Span = Span::from_ms(5);
 
-/// A change that is not applied yet. Only its author may cache what it concerns.
+/// A change that is not applied yet. Only its author may cache the entries that it affects.
 #[derive(Clone, Debug)]
 pub(super) struct Change {
     by: Option<Author>,
-    /// What it concerns, and whether others were asked to drop it.
+    /// The entries that the change affects, and whether invalidations were issued for each.
     pub places: BTreeMap<CachedPlace, bool>,
-    /// Leases, and drops under them.
+    /// The unconfirmed invalidations, each as lease number and invalidation number.
     awaits: BTreeSet<(u64, u64)>,
-    /// Since when it waits for changes of the same names.
+    /// Since when conflicting changes have blocked this change.
     held_up: Option<Time>,
     is_proposed: bool,
 }
@@ -36,11 +36,12 @@ impl CacheLeases {
 
     pub(super) fn changes_in(&self, directory: FileId) -> impl Iterator<Item = &Change> {
         let changes = self.changing.range((directory, 0)..=(directory, u64::MAX));
-        // `advance` takes one out.
+        // A change is missing from the map while `advance` works on it.
         changes.filter_map(|(_, change)| self.changes.get(change))
     }
 
-    /// Whether somebody else is changing such a place, or anybody gets the directory for itself.
+    /// Whether another client is changing a matching entry of the directory, or the directory is being
+    /// delegated to any client.
     pub(super) fn is_changing(
         &self,
         lease: CacheLease,
@@ -56,7 +57,7 @@ impl CacheLeases {
             && self.changes_in(at).any(|change| change.places.keys().any(|place| concerns(change, place)))
     }
 
-    /// Begins a change. `end_change` has to follow when it is applied, or can never be any more.
+    /// Registers a pending change. Call `end_change` once it is applied, or can no longer be applied.
     pub fn begin_change(&mut self, by: Option<Author>) -> u64 {
         let number = self.number();
         let (places, awaits) = (BTreeMap::new(), BTreeSet::new());
@@ -65,14 +66,14 @@ impl CacheLeases {
         number
     }
 
-    /// Has others drop what a change concerns at present. Returns when to ask again at the latest, or `None` if the
-    /// change shall be written to the log now.
+    /// Asks other mounts to invalidate the entries that a change affects in the current state. Returns the
+    /// latest time to call again, or `None` if the change can be logged now.
     ///
-    /// Nobody has to drop anything for a change that has no effect (`Metadata::is_harmless`). It is still written to the log,
-    /// which remembers a refusal: a late copy of the request must not be carried out.
+    /// A change without effect (`Metadata::is_harmless`) needs no invalidations. It is still logged, so that
+    /// its refusal is remembered and a delayed duplicate is not applied.
     ///
-    /// Two changes of the same name or inode are not in the log at the same time. The first one could make the second
-    /// concern another inode, which nobody was asked to drop, or could make it succeed.
+    /// Two changes of the same name or inode are never in flight together. The first could make the second
+    /// succeed, or affect another inode, which no mount has invalidated.
     pub fn advance(
         &mut self,
         now: Time,
@@ -110,7 +111,8 @@ impl CacheLeases {
         wait
     }
 
-    /// Lets the leases of clients end that are limited to this directory. Returns when the last one is over, if there is any.
+    /// Stops renewing the leases of clients that are limited to this directory. Returns when the last one
+    /// expires, if any is left.
     fn end_limited(&mut self, now: Time, root: FileId) -> Option<Time> {
         let leases = self.limited.range((root, 0)..=(root, u64::MAX));
         let leases: Vec<u64> = leases.map(|(_, number)| *number).collect();
@@ -126,16 +128,18 @@ impl CacheLeases {
         last
     }
 
-    /// The leases with drops that were not delivered yet. The caller answers their polls.
+    /// Takes the leases with undelivered invalidations. The caller replies to their polls.
     pub fn take_woken(&mut self) -> BTreeSet<u64> {
         std::mem::take(&mut self.to_wake)
     }
 
-    /// Whether a change of the same name or inode is being written to the log, or has waited for that for long.
+    /// Whether another change of the same name or inode is being logged, or has waited long enough to have
+    /// priority.
     fn collides(&self, now: Time, number: u64, change: &Change) -> bool {
         let is_passed = |place: &CachedPlace| !place.kind.is_dropped();
         let is_whole = |place: &CachedPlace| {
-            // A directory that is not empty is not removed.
+            // A change to the directory itself conflicts with all its entries: it can only be removed while
+            // empty.
             !is_passed(place)
                 && place.name.is_none()
                 && place.inode.is_none_or(|inode| inode == place.directory)
@@ -162,7 +166,7 @@ impl CacheLeases {
         })
     }
 
-    /// The leases under which others cache a place. Those that are over end.
+    /// The leases that need an invalidation for this cache entry. Removes expired leases on the way.
     fn leases_with(&mut self, now: Time, change: &Change, place: &CachedPlace) -> Vec<u64> {
         let directory = place.directory;
         let leases = self.cached.range((directory, 0)..=(directory, u64::MAX));
@@ -176,7 +180,7 @@ impl CacheLeases {
             let only_paths =
                 lease.directories[&directory] || self.hot.has_only_paths(directory, *number, now);
             match place.kind {
-                // Its author has the names in two places then, and shall use only one.
+                // A delegation invalidates the author's cache, too, or the author would hold the names twice.
                 PlaceKind::Taken => true,
                 kind => !change.is_by(lease.id) && (!only_paths || kind == PlaceKind::ChangedForPaths),
             }
@@ -218,7 +222,8 @@ impl CacheLeases {
         self.hot.add_drops(directory, now, 1);
     }
 
-    /// When the first of the leases ends under which a mount has not dropped what a change concerns.
+    /// The earliest expiry among the leases with unconfirmed invalidations for this change. `None` if there
+    /// are none.
     fn still_owed(&mut self, now: Time, change: &mut Change) -> Option<Time> {
         let mut first = None;
         for (number, drop) in std::mem::take(&mut change.awaits) {
@@ -236,8 +241,8 @@ impl CacheLeases {
         first
     }
 
-    /// A change was applied, or can never be any more. `term` is that of the leadership in which it began: later ones number
-    /// changes anew.
+    /// Forgets a change that was applied, or can no longer be. `term` is the term in which it began, since
+    /// each term restarts the numbering.
     pub fn end_change(&mut self, term: u64, number: u64) {
         if term != self.term {
             return;
@@ -248,8 +253,8 @@ impl CacheLeases {
         }
     }
 
-    /// What a change that concerned these places means for the cache of its author. The state has to be the present one:
-    /// others may have changed the same names since the entry was applied.
+    /// The entries that the author of an applied change must invalidate, and the new values that it may
+    /// cache. `state` must be current: other clients may have changed the same names since.
     pub fn seen_after(
         &mut self,
         now: Time,
@@ -282,7 +287,7 @@ impl CacheLeases {
     }
 }
 
-/// Whether a change and others that come with these places can together take all entries of a directory.
+/// Whether this change and the pending changes in `others` could together remove all entries of a directory.
 fn is_emptied_with<'a>(place: &CachedPlace, others: impl Iterator<Item = &'a CachedPlace>) -> bool {
     let PlaceKind::Shrinks { by, of } = place.kind else { return false };
     let taken = |other: &CachedPlace| match other.kind {

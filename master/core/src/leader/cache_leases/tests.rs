@@ -62,7 +62,7 @@ impl Masters {
         self.caches.advance(at(ms), change, &self.state, self.state.places(mutation), || false)
     }
 
-    /// Polls, and returns how long the lease lasts and what to drop.
+    /// Polls, and returns the remaining time of the lease and the numbers of the invalidations.
     fn poll(
         &mut self,
         lease: CacheLease,
@@ -228,7 +228,7 @@ fn in_a_hot_directory_only_subdirectories_are_cached() {
     assert!(masters.caches.is_hot(masters.directory, at(20)));
     assert!(!masters.look_up(b, 20, &name(b"x")).name);
     assert!(masters.look_up(b, 20, &name(b"sub")).name);
-    // The mount is told once more. When its kernel has forgotten everything, others need not wait for it.
+    // The mount gets a last invalidation. Once its kernel's cache has expired, changes need not wait for it.
     let mut waits = |ms: u64, mutation: Mutation| {
         let change = masters.caches.begin_change(None);
         let waits = masters.advance(change, ms, &mutation).is_some();

@@ -1,4 +1,4 @@
-//! Finds what the next failure would cost although no server is down: the cluster is too small, a rack is full, or
+//! Finds weaknesses that would make the next failure costly: the cluster is too small, a rack is full, or
 //! servers have addresses that only their own machine reaches. An administrator can accept the size of a small cluster.
 
 use super::{HealthCheck, LeaderView, first_of, is_low, problem};
@@ -18,7 +18,7 @@ pub(super) fn host_of(addr: &str) -> &str {
     addr.rsplit_once(':').map_or(addr, |(host, _)| host).trim_matches(['[', ']'])
 }
 
-/// Whether only its own machine reaches a host. That is unknown for most names.
+/// Whether a host is a loopback address. `None` for host names other than `localhost`.
 pub(super) fn is_loopback(host: &str) -> Option<bool> {
     let ip = host.parse::<IpAddr>().ok();
     ip.map(|ip| ip.to_canonical().is_loopback()).or((host == "localhost").then_some(true))
@@ -53,7 +53,7 @@ impl HealthCheck<'_> {
         all.into_iter().flatten().map(with_age).collect()
     }
 
-    /// The number of their servers, in the racks that the root directory allows.
+    /// The number of chunkservers that are not lost or drained, within the root directory's label.
     pub(super) fn servers_in_use(&self) -> u64 {
         let label = self.main_policy().0.label.unwrap_or_default();
         let allowed = self.stores.in_use().filter(|(id, _)| self.stores.is_in_label(*id, &label));
@@ -87,7 +87,7 @@ impl HealthCheck<'_> {
         self.stores.tables().accepted_size.is_some_and(covers)
     }
 
-    /// The failure of one master, or of one host with several, would leave no majority.
+    /// Reports if the failure of one master, or of one host with several, would leave no majority.
     fn few_masters(&self, view: &LeaderView) -> Option<Problem> {
         let voters = view.masters.len();
         if voters == 0 || self.stores.tables().accepted_size.is_some_and(|size| voters as u64 >= size.voters)
@@ -146,7 +146,7 @@ impl HealthCheck<'_> {
         Some(problem("REPLICAS_FEW", Severity::Warning, (1, 0), vec![found], remedy))
     }
 
-    /// The servers have space for new chunks, but too few racks have.
+    /// Reports if the servers have space for new chunks, but in too few racks.
     fn full_racks(&self) -> Option<Problem> {
         let (policy, _) = self.main_policy();
         let replicas = self.stores.replicas_for(&policy);
@@ -155,7 +155,7 @@ impl HealthCheck<'_> {
         if is_low(&space) || !is_low(&spread) {
             return None;
         }
-        // Racks whose space is used up first have no more than can be stored across racks.
+        // The bottleneck racks are those with no more free space than can be stored across racks.
         let racks =
             self.stores.space_of_racks(&policy).into_iter().filter(|(_, rack)| rack.free <= spread.free);
         let racks: Vec<String> = racks.map(|(name, _)| name.into()).collect();
@@ -166,7 +166,8 @@ impl HealthCheck<'_> {
         Some(problem("RACK_FULL", Severity::Warning, (racks.len().max(1) as u64, 0), racks, remedy))
     }
 
-    /// A repair or drain has found no other rack for a strip, or racks were renamed.
+    /// Reports racks that hold more strips of a chunk than its parity covers. That happens if a repair or
+    /// drain found no other rack, or racks were renamed.
     fn crowded_racks(&self) -> Option<Problem> {
         let mut crowded = BTreeMap::<&str, u64>::new();
         for (holders, chunks) in self.chunks.sets() {

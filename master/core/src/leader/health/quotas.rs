@@ -13,7 +13,8 @@ const CODE: &str = "QUOTA_LOW";
 /// A quota is nearly used up from this share on, in percent.
 const USED_PERCENT: u128 = 90;
 
-/// The share in use of the tighter limit of a directory, in percent; that limit; and whether it is one of bytes. A limit of 0 is there to stop writes.
+/// For the fuller of a quota's two limits: the percentage used, the limit, and whether it counts bytes. A
+/// limit of 0 is meant to stop writes, and is ignored.
 fn use_of_quota(state: &Metadata, directory: FileId, quota: &Quota) -> Option<(u128, u64, bool)> {
     let counted = state.counted(directory);
     let share = |used: u128, max: Option<u64>, is_bytes| {

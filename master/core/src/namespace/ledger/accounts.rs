@@ -1,4 +1,5 @@
-//! The accounts as users see them. Those of the cluster are added up on request, from the whole trash, so call this on a clone.
+//! Space usage as `cairn df --accounts` shows it. The cluster's totals scan the whole trash, so call this on
+//! a clone of the state.
 
 use crate::namespace::unnamed::UnnamedReason;
 use crate::tree::inode::NOWHERE;
@@ -9,7 +10,7 @@ use common::wire::client_master::QuotaItem;
 use common::wire::space::{Accounts, AccountsPage, QuotaAccounts};
 use std::collections::BTreeMap;
 
-/// Sums for directories, each with all that is below it.
+/// Byte totals by directory, each including its subdirectories.
 #[derive(Default)]
 struct Below(BTreeMap<FileId, u128>);
 
@@ -27,7 +28,7 @@ impl Below {
     }
 }
 
-/// The bytes without a name.
+/// The bytes of unnamed and deleted files.
 #[derive(Default)]
 struct Nameless {
     unfinished: u128,
@@ -42,7 +43,7 @@ impl Metadata {
         let parts =
             |bucket| self.uploads_in(bucket, usize::MAX).map(|(upload, _)| self.cost(upload).bytes).sum();
         let uploads = Below::new(self, buckets.map(|bucket| (bucket, parts(bucket))));
-        // What a snapshot keeps also depends on files that have left the directory of a limited client.
+        // Hide snapshot usage from limited clients: it also depends on files that have left their directory.
         let kept = self.snapshots.values().filter(|_| by.is_none());
         let snapshots =
             Below::new(self, kept.map(|snapshot| (snapshot.head.root, snapshot.head.kept.1.into())));
@@ -73,7 +74,7 @@ impl Metadata {
         }
     }
 
-    /// Adds up all that has no name, with a quota or without.
+    /// Adds up all unnamed and deleted files, whether a quota applies or not.
     fn all_nameless(&self, now_ns: u64) -> Nameless {
         let reported_ns = now_ns.saturating_sub(ORPHAN_UNEXTENDED_FULL_MS * 1_000_000);
         let is_top = |id: &FileId| self.tree.inodes.get(id).is_some_and(|inode| inode.parent == NOWHERE);

@@ -21,11 +21,11 @@ pub(crate) struct Charge {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Put {
     pub destination: Destination,
-    /// The file counts with at least this length.
+    /// The length that the writer announced. Quotas count at least this much for the file.
     pub announced: u64,
 }
 
-/// `Totals` in half the memory. Only trees of sparse files exceed it.
+/// A compact `Totals` with 64-bit bytes. Only trees of sparse files can saturate it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Amount {
     entries: u64,
@@ -48,41 +48,41 @@ pub(crate) enum Purpose {
     Unfinished,
     /// A put whose writer has stopped renewing it. The program may have died, or only be paused.
     SilentPut,
-    /// It is in the trash of the directory with this quota.
+    /// The inode is in the trash of the directory with this quota.
     TrashOf(FileId),
-    /// It cannot be restored, and waits for its deletion.
+    /// The inode cannot be restored, and waits for its deletion.
     #[default]
     Deleted,
 }
 
-/// What a charge adds to the sums.
+/// The amounts that one unnamed inode contributes to its quotas' sums.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Booking {
     pub purpose: Purpose,
     /// The files that are reported as open.
     pub open: Amount,
-    /// All else.
+    /// Everything that is not reported as open.
     pub rest: Amount,
-    /// The part of both that is in extended attributes.
+    /// The bytes of `open` and `rest` that are extended attributes.
     pub attribute_bytes: u64,
 }
 
 impl Booking {
-    /// The bytes with which a put counts.
+    /// The bytes that count towards quotas if this is an active put, otherwise 0.
     pub fn unfinished_bytes(&self) -> u128 {
         if self.purpose == Purpose::Unfinished { self.rest.totals().bytes } else { 0 }
     }
 }
 
-/// The sums of a quota.
+/// The totals of the unnamed and deleted inodes that are charged to one quota.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Sums {
-    /// It has only bytes: a put becomes an entry with its name.
+    /// Active puts. Only their bytes count: a put becomes an entry when it gets its name.
     pub unfinished: Totals,
     pub silent_puts: Totals,
     pub open: Totals,
     pub deleted: Totals,
-    /// What is in the trash, and under no nearer quota.
+    /// The trash for which this is the nearest quota.
     pub own_trash: Totals,
     /// The extended attributes of all that is deleted, open or not.
     pub deleted_attributes: Totals,
@@ -91,13 +91,14 @@ pub(crate) struct Sums {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Ledger {
     charges: OrdMap<FileId, (Charge, Booking)>,
-    /// The log time of the last report of an open file or a put, by the charged inode and the file, which is that or lies in it.
+    /// The log time at which each file was last reported as open or being put. The key is the charged inode
+    /// (the file or the top of its deleted tree) and the file.
     reports: OrdMap<(FileId, FileId), u64>,
     reports_by_time: OrdSet<(u64, FileId, FileId)>,
     /// The files of puts, by quota.
     puts: OrdSet<(FileId, FileId)>,
     sums: OrdMap<FileId, Sums>,
-    /// The charges that the present entry has to book again.
+    /// The charges whose bookings must be recomputed at the end of the current log entry.
     touched: BTreeSet<FileId>,
     /// Whether changes are being applied that no quota may refuse. It is false between log entries.
     waives_limits: bool,
@@ -157,7 +158,7 @@ impl Ledger {
         }
     }
 
-    /// A put is given up, so its announced length and its credit end.
+    /// Ends the announced length and the quota credit of an aborted put.
     pub fn forget_put(&mut self, file: FileId) {
         let Some(charge) = self.charge(file).filter(|charge| charge.put.is_some()) else { return };
         for quota in charge.quotas.clone() {
@@ -202,7 +203,7 @@ impl Ledger {
         }
     }
 
-    /// Has the charge of an inode booked again, if it has one.
+    /// Marks an inode's charge, if it has one, for recomputation.
     pub fn touch(&mut self, id: FileId) {
         if self.charges.contains_key(&id) {
             self.touched.insert(id);

@@ -1,7 +1,7 @@
-//! Finds what a crowded store can give up: puts whose writers are silent, and then the oldest entries of the trash. Only
-//! those go whose deletion frees space on such a store.
+//! Finds data to delete early when stores are nearly full ("crowded"): first abandoned puts, then the oldest
+//! trash. Only data that frees space on a crowded store is chosen.
 //!
-//! No index leads from a store to the trash, so the leader searches it, a bounded part at a time.
+//! No index leads from a store to the trash, so the leader scans the trash in bounded rounds.
 
 use super::reclaim::RECLAIMED_MAX;
 use crate::namespace::trash::TrashKey;
@@ -13,7 +13,8 @@ use std::ops::Bound;
 
 /// One round looks at about this many inodes and chunks.
 const ROUND_STEPS: usize = 50_000;
-/// A search that has reached the end of a long trash begins anew after this time. Chunks move, and snapshots are deleted.
+/// A search that has reached the end of a long trash restarts after this time, because chunks move and
+/// snapshots are deleted.
 const AGAIN_NS: u64 = 60_000_000_000;
 /// A chunk takes at least this much space, in bytes. The masters may not know the length of an open one.
 const CHUNK_BYTES_MIN: u64 = 4096;
@@ -21,21 +22,20 @@ const CHUNK_BYTES_MIN: u64 = 4096;
 /// The state of the leader's search.
 #[derive(Clone, Debug, Default)]
 pub struct CrowdedSearch {
-    /// The entries up to this one were of no use. It advances only if a round cannot get past them otherwise, so a short
-    /// trash is always searched from its beginning.
+    /// The cursor: trash entries up to this one free no space on crowded stores. It only advances when a
+    /// round runs out of steps, so a short trash is always searched from its beginning.
     after: Option<TrashKey>,
     /// The tree in which the last round has ended.
     walk: Option<Walk>,
     /// The stores that have been crowded since the search began.
     stores: BTreeSet<StoreId>,
-    /// When it first reached the end.
+    /// When the search first reached the end of the trash.
     ended_ns: Option<u64>,
 }
 
-/// The result of a round.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CrowdedFinding {
-    /// What has to go now.
+    /// The puts and trash entries to delete now.
     pub reclaim: Option<Reclaim>,
     /// Nothing that went into the trash up to this log time can free space on the crowded stores.
     pub useless_until_ns: u64,
@@ -49,16 +49,15 @@ struct Walk {
     directories: Vec<(FileId, Vec<u8>)>,
 }
 
-/// One round.
 struct Round<'a> {
     state: &'a Metadata,
-    /// The bytes that each crowded store still has too much.
+    /// The bytes that each crowded store still has to free.
     excess: BTreeMap<StoreId, u64>,
     steps_left: usize,
 }
 
 impl CrowdedSearch {
-    /// Searches on. `claimed_ns` is from `claimed_before`. Stores have to report their use again before the next round.
+    /// Continues the search. `claimed_ns` is from `claimed_before`. Stores have to report their use again before the next round.
     pub fn run_round(&mut self, state: &Metadata, claimed_ns: u64) -> CrowdedFinding {
         let mut round = Round { state, excess: state.stores.crowded().collect(), steps_left: ROUND_STEPS };
         if round.excess.is_empty() {
@@ -84,10 +83,11 @@ impl CrowdedSearch {
         CrowdedFinding { reclaim, useless_until_ns }
     }
 
-    /// Adds entries to `reclaim`. Returns whether it has seen all, and none can be of use later.
+    /// Adds trash entries to `reclaim`. Returns true if the search reached the end without finding an entry
+    /// that could free space later.
     fn search_trash(&mut self, round: &mut Round, reclaim: &mut Reclaim) -> bool {
         let state = round.state;
-        // What has the time 0 is being deleted already.
+        // Skip the entries with time 0, which are being deleted already.
         let mut passed = self.after.unwrap_or((0, FileId(u64::MAX)));
         let mut interrupted = self.walk.take();
         for (key, _) in state.trash.entries().range((Bound::Excluded(passed), Bound::Unbounded)) {
@@ -115,8 +115,8 @@ impl CrowdedSearch {
 }
 
 impl Round<'_> {
-    /// Subtracts what tenants have deleted beyond their trash. It only waits for the reports of open files, and must not cost
-    /// others their trash meanwhile.
+    /// Subtracts the deleted data that exceeds the trash limits of quotas. That data is purged once open
+    /// files are reported, and must not cost other tenants their trash meanwhile.
     fn count_surplus_of_tenants(&mut self) {
         let state = self.state;
         let mut beyond = state.trash.quotas().flat_map(|quota| state.trash_beyond(quota, u64::MAX));

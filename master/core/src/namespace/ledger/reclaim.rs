@@ -1,5 +1,5 @@
-//! Deletes trash and unfinished puts before their time. The leader chooses them: here for quotas, and in `crowded.rs` for
-//! stores. Its log entry names them, and applying it only checks that their clients have had the time to keep them.
+//! Deletes trash and unfinished puts early. The leader chooses them: here for quotas, and in `crowded.rs` for
+//! full stores. Applying its log entry only checks that clients have had time to report the files as in use.
 
 use crate::namespace::ledger::books::Purpose;
 use crate::namespace::trash::TrashKey;
@@ -9,13 +9,14 @@ use common::limits::ORPHAN_UNEXTENDED_FULL_MS;
 use common::wire::client_master::Quota;
 use common::{FileId, Mutant};
 
-/// One log entry ends at most this many entries of the trash, as many puts, and as many reports.
+/// Maximum number of trash entries, of puts, and of open-file reports that one log entry removes.
 pub(super) const RECLAIMED_MAX: usize = 1000;
-/// The leader looks at no more silent puts than this at a time, the oldest ones.
+/// Maximum number of abandoned puts that the leader examines at a time, oldest first.
 const SILENT_PUTS_MAX: usize = 10_000;
 
 impl Metadata {
-    /// What has to go because of quotas, if anything does. `claimed_ns` is from `claimed_before`.
+    /// The command that trims each quota's trash and expires old reports, if there is work. `claimed_ns` is
+    /// from `claimed_before`.
     pub fn reclaim_for_quotas(&self, claimed_ns: u64) -> Option<Reclaim> {
         let beyond = self.trash.quotas().flat_map(|quota| self.trash_beyond(quota, claimed_ns));
         let trash: Vec<TrashKey> = beyond.take(RECLAIMED_MAX).collect();
@@ -23,12 +24,12 @@ impl Metadata {
         (!is_idle).then_some(Reclaim { claimed_ns, trash, puts: vec![] })
     }
 
-    /// The oldest entries in the trash of a quota, as far as it has more than the limits allow. The newest one stays.
+    /// The oldest entries by which a quota's trash exceeds its limits. The newest entry always stays.
     pub(super) fn trash_beyond(&self, quota: FileId, claimed_ns: u64) -> impl Iterator<Item = TrashKey> {
         let limits = || self.quotas_above(quota).filter_map(|at| self.quotas.get(&at));
         let nearest = |limit: fn(&Quota) -> Option<u64>| limits().find_map(limit);
         let (entries_max, bytes_max) = (nearest(|quota| quota.entries), nearest(|quota| quota.bytes));
-        // A deleted name of a file that has others is an entry of the trash without an inode.
+        // Count names, too: a deleted hard link is a trash entry without a charged inode.
         let (mut names, mut kept) = (self.trash.count_of(quota), self.ledger.sums(quota).own_trash);
         self.trash.entries_of(quota).take_while(move |key| {
             let is_over = entries_max.is_some_and(|max| kept.entries.max(names) > max)
@@ -47,7 +48,7 @@ impl Metadata {
         self.unnamed.puts_before(claimed_ns).take(SILENT_PUTS_MAX)
     }
 
-    /// Carries out `Command::Reclaim`. What it ends is deleted by `expire`, in bounded steps.
+    /// Applies `Command::Reclaim`. This only marks files; `expire` deletes them in bounded steps.
     pub(crate) fn reclaim(&mut self, reclaim: &Reclaim) {
         let claimed_ns =
             reclaim.claimed_ns.min(self.clock_ns.saturating_sub(ORPHAN_UNEXTENDED_FULL_MS * 1_000_000));

@@ -5,7 +5,7 @@ use crate::tree::totals::Totals;
 use crate::{Answer, Metadata};
 use common::{Code, Feature, FileId, Refusal};
 
-/// What a change asks of a quota.
+/// The usage that a change would remove from and add to a quota.
 #[derive(Clone, Copy)]
 pub(crate) struct Demand<'a> {
     pub minus: Totals,
@@ -19,12 +19,12 @@ pub(crate) struct Demand<'a> {
 #[derive(Clone, Copy)]
 pub(crate) enum Goal<'a> {
     Other,
-    /// Something that is stored already gets a name in this directory. Unfinished puts do not count against it: of those that
-    /// were admitted together, the first to finish must succeed.
+    /// Data that is already stored gets a name in this directory. Unfinished puts are ignored, so that the
+    /// first of several concurrent puts to finish succeeds.
     Name {
         directory: FileId,
     },
-    /// They belong to a put that counts with this many bytes so far.
+    /// The bytes extend a put, for which the quota counts `bytes` so far.
     Put {
         destination: &'a Destination,
         bytes: u128,
@@ -38,29 +38,28 @@ impl Demand<'_> {
 }
 
 impl Metadata {
-    /// What quotas count for an inode and everything below it.
+    /// The quota usage of an inode and everything below it.
     pub(crate) fn cost(&self, id: FileId) -> Totals {
         self.tree.weight(id) + self.attribute_cost(self.tree.attribute_bytes(id))
     }
 
-    /// What they count for this many bytes of extended attributes.
+    /// The quota usage of this many bytes of extended attributes.
     pub(crate) fn attribute_cost(&self, bytes: u64) -> Totals {
         Totals::of_bytes(if self.rules.has(Feature::Ledger) { bytes } else { 0 })
     }
 
-    /// What they count for everything with a name below a directory.
+    /// The quota usage of all named inodes below a directory.
     pub(crate) fn named_below(&self, directory: FileId) -> Totals {
         self.tree.totals_of(directory) + self.attribute_cost(self.tree.attribute_bytes_below(directory))
     }
 
-    /// All that the quota of a directory counts, before any credit.
+    /// The total usage of a directory's quota, before the credit for replaced data (`credit.rs`).
     pub(crate) fn counted(&self, quota: FileId) -> Totals {
         let sums = self.ledger.sums(quota);
         self.named_below(quota) + sums.open + sums.unfinished
     }
 
-    /// Checks the quotas for a change in a directory that removes `minus` and adds `plus`. Directories that
-    /// `skip` selects contain both already.
+    /// Checks the quotas for a change in a directory that removes `minus` and adds `plus`. `skip` selects directories whose totals the change does not raise.
     pub(crate) fn within_quotas(
         &self,
         directory: FileId,
@@ -138,7 +137,8 @@ impl Metadata {
         };
         let refuse = |about: String| Err(Refusal::new(Code::QuotaExceeded, about));
         let sums = self.ledger.sums(directory);
-        // The masters keep deleted files in memory for some seconds at least, however many they are.
+        // Bound the masters' memory: deleted files and their attributes stay there for some seconds, however
+        // many they are.
         let deleted = sums.deleted_attributes.bytes;
         if demand.adds_attributes && quota.bytes.is_some_and(|max| deleted > max.into()) {
             return refuse(format!(

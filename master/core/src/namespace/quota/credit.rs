@@ -1,12 +1,13 @@
-//! What a quota does not count of unfinished data, because it will not be there in the end.
+//! Quota credit: the part of unfinished puts and uploads that a quota does not count, because it will not
+//! remain.
 //!
-//! - Data is credited with the object that it will replace, and an upload with the puts that carry its parts or copy them.
-//!   So each destination counts with the largest of these. Its largest put is weighed against its other ones, because a
-//!   writer may try again before the masters have noticed its first failure.
-//! - An upload is one entry. Its parts are none, as far as they have the size that S3 demands: otherwise a tenant could keep
-//!   any number of files there.
+//! - An object, the uploads that will replace it, and the puts to its key count only with the largest of
+//!   them. The largest put is also set against the other puts, because a writer may retry before the masters
+//!   notice its first failure.
+//! - An upload counts as one entry. Its parts are free as far as they have S3's minimum size; otherwise a
+//!   tenant could keep any number of files there.
 //!
-//! Both are computed when a quota would refuse a change without them, so they need no state.
+//! Credit is only computed when a quota would otherwise refuse a change, so it needs no state.
 
 use super::admission::{Demand, Goal};
 use crate::Metadata;
@@ -21,14 +22,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The least size of each part of an upload but the last.
 const PART_BYTES_MIN: u128 = 5 << 20;
-/// One check follows no more names than this for the paths of buckets, of uploads, and of puts. Others get no credit.
+/// Maximum number of path components that one check follows for buckets, for uploads, and for puts. The rest
+/// gets no credit.
 const SEARCHED_MAX: usize = 5000;
 
-/// What is left of `SEARCHED_MAX`. Tenants choose how deep their directories and keys are.
+/// The remaining work budget of a check. It is needed because tenants choose the depth of their directories
+/// and keys.
 struct Steps(usize);
 
 impl Steps {
-    /// Pays for the way from the root to a directory, and on along a path. Returns whether enough was left.
+    /// Deducts the depth of `directory` and the components of `path`. Returns whether any budget is left.
     fn pay(&mut self, tree: &Tree, directory: FileId, path: &[u8]) -> bool {
         let names = path.iter().filter(|byte| **byte == b'/').count() + path.len() / NAME_BYTES_MAX;
         self.0 = self.0.saturating_sub(tree.upwards(directory).take(self.0).count() + names);
@@ -39,9 +42,9 @@ impl Steps {
 /// The place where a file is to get its name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub(crate) struct Destination {
-    /// The last directory of its path that exists.
+    /// The deepest existing directory on the path.
     directory: FileId,
-    /// The path from there.
+    /// The rest of the path, relative to `directory`.
     rest: Vec<u8>,
 }
 
@@ -60,7 +63,7 @@ impl Destination {
         Destination::new(tree, directory, &Vec::from_iter(key.split(|byte| *byte == b'/')))
     }
 
-    /// The same place, after directories may have been created.
+    /// Resolves the destination again, since missing directories may have been created.
     fn now(&self, tree: &Tree) -> Destination {
         Destination::of_key(tree, self.directory, &self.rest)
     }
@@ -70,7 +73,7 @@ impl Destination {
     }
 }
 
-/// The bytes that are on their way to one destination.
+/// The bytes of the uploads and puts that compete for one destination.
 #[derive(Default)]
 struct Rivals {
     uploads: u128,
@@ -79,7 +82,7 @@ struct Rivals {
 }
 
 impl Rivals {
-    /// What does not count, if the destination has an object with this many bytes.
+    /// The bytes that the quota does not count, given the size of the existing object.
     fn credit(&self, object: u128) -> u128 {
         let other_puts = self.puts.saturating_sub(self.largest_put);
         let counted = object.max(self.uploads).max(self.largest_put).max(other_puts);
@@ -105,7 +108,7 @@ impl Metadata {
         for (bucket, is_first, (upload, key)) in uploads {
             let is_goal = matches!(demand.goal, Goal::Name { directory, .. } if directory == upload);
             let parts = self.tree.totals_of(upload) + if is_goal { added } else { Totals::NOTHING };
-            // The directory of all uploads is no entry either.
+            // The bucket's uploads directory does not count as an entry either.
             entries +=
                 u128::from(parts.entries).min(parts.bytes / PART_BYTES_MIN + 1) as u64 + u64::from(is_first);
             rivals.entry(Destination::of_key(&self.tree, bucket, key)).or_default().uploads += parts.bytes;

@@ -1,6 +1,6 @@
 //! Quotas and hard links. A file counts only in its owning directory, however many names it has. So that it counts
 //! towards the quotas of all its names, the owning directory is one to which all these quotas apply. After each change
-//! of names, the files that it concerns get such a directory. The change is refused if that exceeds a quota, or if a file
+//! of names, the files that it affects get such a directory. The change is refused if that exceeds a quota, or if a file
 //! would have names under two quotas of which neither contains the other.
 
 use crate::requests::{Description, Use, UsedPath};
@@ -35,8 +35,8 @@ impl Metadata {
             }
     }
 
-    /// Completes a change that was just carried out. With the state from before, it can refuse the change, and the
-    /// caller has to restore that state.
+    /// Reassigns hard-linked files to quotas after a change. Given the state `before`, this may refuse the
+    /// change, and the caller must then restore that state.
     pub(crate) fn count_links(&mut self, before: Option<&Metadata>, change: &Description) -> Answer<()> {
         if !self.counts_links() {
             return Ok(());
@@ -56,7 +56,8 @@ impl Metadata {
         Ok(())
     }
 
-    /// A directory has got a quota: files with a name in it count there, even if they exceed it.
+    /// Makes hard-linked files with a name below this directory count towards its new quota, even if they
+    /// exceed it.
     pub(super) fn count_links_in(&mut self, directory: FileId) {
         if self.counts_links() {
             self.linked_files_in(vec![directory]).into_iter().for_each(|file| self.choose_owner(file));
@@ -102,7 +103,7 @@ impl Metadata {
         all
     }
 
-    /// The same for all names of a file.
+    /// The quotas that apply to any of a file's names.
     fn quotas_of_names(&self, file: FileId) -> BTreeSet<FileId> {
         self.tree.parents(file).into_iter().flat_map(|directory| self.quotas_over(directory)).collect()
     }
@@ -123,7 +124,7 @@ impl Metadata {
             }
         }
         if chosen != owner {
-            // Programs see no change of the file, so mounts have nothing to drop.
+            // Programs see no change of the file, so mounts have nothing to invalidate.
             self.tree.count_in(file, chosen);
         }
     }

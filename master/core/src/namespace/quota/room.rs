@@ -9,9 +9,9 @@ use common::wire::client_master::Space;
 use common::{ChunkHandle, Code, Feature, FileId, Refusal};
 use std::ops::Range;
 
-/// Writers may extend any file by this fraction of what is left of a quota (1/64) before they ask again.
+/// Writers may extend any file by 1/n of the remaining quota before they must ask the masters again.
 const SHARES: u64 = 64;
-/// The lengths of such chunks are multiples of this, in bytes.
+/// Chunks that are shortened for a quota have a multiple of this length, in bytes.
 const SHORT_UNIT: u64 = 64 * 1024;
 /// A trash with more entries than this is not added up for a request.
 const WEIGHED_MAX: usize = 10_000;
@@ -27,11 +27,11 @@ impl Metadata {
         }
         let Some(Space { free, .. }) = self.tightest_quota(id) else { return whole };
         let last = file.parts().last().map_or(0, |part| part.length);
-        // A large file gets few chunks. But no file more than doubles, so many new ones cannot take half of the rest each.
+        // Let chunks grow with the file, so that a large file has few. A chunk at most doubles its file, so
+        // many new files cannot each take half of the remaining quota.
         let earned =
             if self.rules.has(Feature::GrowingChunks) { (file.length() - last).min(free / 2) } else { 0 };
-        // Not much less than what programs write at a time, because each new chunk takes a request to the
-        // masters.
+        // Keep a minimum near the usual write size, because each new chunk takes a request to the masters.
         let share = (earned.max(free / SHARES) / SHORT_UNIT * SHORT_UNIT).max(SHORT_UNIT);
         // Existing data of the last chunk can still be overwritten.
         let bytes = share.max(last);
@@ -60,7 +60,7 @@ impl Metadata {
     /// The total and the free space at a path.
     pub fn space_at(&self, path: &[u8]) -> Answer<Space> {
         let id = self.tree.resolve(path)?;
-        // What is deleted has no directories from which it could inherit a policy.
+        // A deleted inode has no directories from which it could inherit a policy.
         let policy = match self.tree.file(id) {
             _ if self.tree.top_of(id) == ROOT => self.tree.policy_of(id),
             Some(_) => self.file_policies[&self.tree.inodes[&id].policy].clone(),
@@ -99,7 +99,7 @@ impl Metadata {
         require(fits || total == 0, Code::DiskFull, about)
     }
 
-    /// Whether the trash can have this many bytes. It would make way for a writer.
+    /// Whether the trash may hold at least this many bytes, which would be freed for a writer.
     fn trash_may_have(&self, bytes: u64) -> bool {
         let deleted = self.trash.files().take(WEIGHED_MAX).filter(|id| self.tree.inodes.contains_key(id));
         self.trash_count() > WEIGHED_MAX as u64

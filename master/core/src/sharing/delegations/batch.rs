@@ -22,10 +22,10 @@ impl Metadata {
         let Some(last) = self.delegations.holders.get(&holder).map(|known| known.batch) else {
             return ended(holder);
         };
-        // An attempt can arrive that the client has given up long ago.
+        // Refuse a delayed duplicate of an earlier batch.
         require(number >= last, Code::OutsideWindow, format_args!("batch {number} after {last}"))?;
         if number == last && !Mutant::BatchTwice.on() {
-            // Its answer was lost.
+            // This is a retry after a lost reply.
             return Ok(());
         }
         let before = self.clone();
@@ -33,7 +33,7 @@ impl Metadata {
         let done = match is_next && changes.len() <= BATCH_CHANGES_MAX {
             true => changes.iter().try_for_each(|change| {
                 self.judge_delegated(by, change)?;
-                // No quota refuses what a program has already seen done.
+                // Quotas must not refuse a change that a program has already seen succeed.
                 self.ledger.waive_limits(true);
                 let done = self.change_delegated(holder, change);
                 self.ledger.waive_limits(false);
@@ -50,7 +50,7 @@ impl Metadata {
         Ok(())
     }
 
-    /// Refuses what lies outside the limits of a client, and what would bring data under another quota. A mount sends
+    /// Refuses a change outside a limited client's root, and a rename between quotas. A correct mount sends
     /// neither.
     fn judge_delegated(&self, by: Option<&Limits>, change: &Change) -> Answer<()> {
         let inodes = match &change.kind {

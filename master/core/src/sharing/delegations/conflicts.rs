@@ -1,4 +1,4 @@
-//! Which requests concern a directory that is delegated to another client.
+//! Finds the directory delegations with which a request conflicts.
 
 use crate::requests::Use;
 use crate::{Asker, DelegationConflict, Description, Metadata, ROOT, describe, describe_mutation};
@@ -13,7 +13,7 @@ impl Metadata {
         self.has_delegations().then(|| self.first_conflict(by, &describe(request)))?
     }
 
-    /// The same for a change.
+    /// The first delegation of another client with which a mutation conflicts.
     pub fn mutation_conflict(&self, by: Asker, mutation: &Mutation) -> Option<DelegationConflict> {
         self.has_delegations().then(|| self.first_conflict(by, &describe_mutation(mutation)))?
     }
@@ -48,11 +48,12 @@ impl Metadata {
         let is_within_limit = || self.tree.upwards(at).skip(1).any(|above| self.access.is_root(above));
         match how {
             Use::Imitates | Use::Looks => None,
-            // A holder may be limited to a directory that this one leaves.
+            // The tree may be moved out of the root of a limited holder.
             Use::Moves if self.rules.has(Feature::WideDelegations) && is_within_limit() => {
                 self.conflict_below(at)
             }
-            // Below another directory, a quota, a policy or snapshots can apply that the holders do not know.
+            // Without quotas, policies and snapshots, a move changes nothing for the holders below. Otherwise
+            // they must be recalled, too.
             Use::Moves
                 if self.quotas.is_empty() && self.snapshots.is_empty() && self.tree.policies.is_empty() =>
             {
@@ -61,7 +62,7 @@ impl Metadata {
             Use::Moves => self.conflict_below(at),
             Use::Enters | Use::Alters | Use::Ensures | Use::Creates => conflict(at),
             Use::Removes | Use::Guards if Mutant::OwnRemoved.on() => conflict(at),
-            // Not even the client that asks may have the directory: other programs of that client could
+            // Recall even the requester's own delegation: other programs of that client could
             // create names there that the masters do not know yet.
             Use::Removes | Use::Guards => {
                 let holder = self.delegated_to(at)?;

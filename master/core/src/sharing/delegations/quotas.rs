@@ -1,6 +1,7 @@
-//! Delegations below quotas. A holder makes its changes before the masters can check them. So it has a directory only while
-//! all quotas there have room for twice what it can have unsent: a batch can use up the first half before its answer
-//! recalls the directory. If other changes fill the quota, each holder can exceed it by what it has unsent.
+//! Delegations below quotas. A holder makes its changes before the masters can check them. So a directory
+//! stays delegated only while its quotas have headroom for twice a holder's unsent changes: a batch can use
+//! up the first half before its reply recalls the directory. If other clients fill the quota, each holder can
+//! exceed it by its unsent changes.
 
 use crate::Metadata;
 use crate::tree::totals::Totals;
@@ -25,7 +26,7 @@ impl Metadata {
             && self.within_quotas(directory, Totals::NOTHING, ROOM, |_| false).is_ok()
     }
 
-    /// The answer to a batch that was carried out: if it has added a name where a quota lacks room, it recalls all
+    /// The answer to a batch that was carried out: if it has added a name where a quota lacks headroom, it recalls all
     /// directories of the holder, since it would take long to find those under that quota.
     pub(super) fn recalls_for_quotas(&self, holder: ClientId, changes: &[Change]) -> MasterReply {
         if self.quotas.is_empty() {
