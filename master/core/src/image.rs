@@ -76,8 +76,19 @@ struct Head {
     digest: u64,
     fixed_digest: (u64, u64),
     generation: u16,
-    next: (u64, u64, u32, u32, u64, u32),
-    table: u64,
+    next: NextIds,
+    store_table_version: u64,
+}
+
+/// The counters from which new ids are assigned. The order of the fields is part of the encoding.
+#[derive(Encode, Decode)]
+struct NextIds {
+    file: u64,
+    chunk: u64,
+    store: u32,
+    server: u32,
+    session: u64,
+    replica_set: u32,
 }
 
 type DirectoryAndName = (FileId, Vec<u8>);
@@ -209,15 +220,15 @@ impl Metadata {
             digest: self.digest,
             fixed_digest: self.fixed_digest,
             generation: self.generation,
-            next: (
-                self.next_file,
-                chunks.next_chunk,
-                stores.next_store,
-                stores.next_server,
-                stores.next_session,
-                chunks.next_set,
-            ),
-            table: stores.version,
+            next: NextIds {
+                file: self.next_file,
+                chunk: chunks.next_chunk,
+                store: stores.next_store,
+                server: stores.next_server,
+                session: stores.next_session,
+                replica_set: chunks.next_set,
+            },
+            store_table_version: stores.version,
         }))?;
         out(Part::Rules(self.rules.0))?;
         parts(self.tree.inodes.iter(), Part::Inodes, &mut out)?;
@@ -351,18 +362,18 @@ impl Metadata {
                 Part::Head(head) if head.version != Version::V2 as u16 => return Err(Code::UnknownVersion),
                 Part::Head(head) => {
                     headed = true;
-                    (state.clock_ns, state.generation, stores.version) =
-                        (head.clock_ns, head.generation, head.table);
-                    (state.applied, state.digest, state.fixed_digest) =
-                        (head.applied, head.digest, head.fixed_digest);
-                    (
-                        state.next_file,
-                        chunks.next_chunk,
-                        stores.next_store,
-                        stores.next_server,
-                        stores.next_session,
-                        chunks.next_set,
-                    ) = head.next;
+                    state.clock_ns = head.clock_ns;
+                    state.generation = head.generation;
+                    state.applied = head.applied;
+                    state.digest = head.digest;
+                    state.fixed_digest = head.fixed_digest;
+                    stores.version = head.store_table_version;
+                    state.next_file = head.next.file;
+                    chunks.next_chunk = head.next.chunk;
+                    stores.next_store = head.next.store;
+                    stores.next_server = head.next.server;
+                    stores.next_session = head.next.session;
+                    chunks.next_set = head.next.replica_set;
                 }
                 Part::Inodes(list) => {
                     list.iter().for_each(|(_, inode)| name_policy(inode));

@@ -77,10 +77,7 @@ pub enum Step {
         replaces: Option<StoreId>,
     },
     /// A store builds a strip, which replaces the present one.
-    Rebuild {
-        position: u8,
-        target: StoreId,
-    },
+    Rebuild { position: u8, target: StoreId },
     /// Replicas on these stores replace the strips.
     Decode(Vec<StoreId>),
 }

@@ -51,11 +51,7 @@ pub enum Command {
         stores: Vec<(StoreId, u64, u64)>,
     },
     /// A store confirms that it has durably removed or deleted replicas.
-    Confirmed {
-        store: StoreId,
-        session: SessionId,
-        removals: Vec<ReplicaRemoval>,
-    },
+    Confirmed { store: StoreId, session: SessionId, removals: Vec<ReplicaRemoval> },
     /// Starts a new epoch of a chunk.
     Reconfigure {
         handle: ChunkHandle,
@@ -76,22 +72,11 @@ pub enum Command {
         length: u64,
     },
     /// Begins an attempt to add a replica to a chunk, on a store that this entry chooses.
-    BeginRepair {
-        handle: ChunkHandle,
-        epoch: Epoch,
-    },
+    BeginRepair { handle: ChunkHandle, epoch: Epoch },
     /// Ends an attempt that has failed.
-    EndRepair {
-        handle: ChunkHandle,
-        attempt: u64,
-    },
+    EndRepair { handle: ChunkHandle, attempt: u64 },
     /// A store has copied a chunk completely, and becomes a replica.
-    Join {
-        handle: ChunkHandle,
-        epoch: Epoch,
-        replica: StoreId,
-        attempt: u64,
-    },
+    Join { handle: ChunkHandle, epoch: Epoch, replica: StoreId, attempt: u64 },
     /// A replica does not match its checksums. It is removed, and its store deletes it.
     Condemn {
         handle: ChunkHandle,
@@ -114,19 +99,11 @@ pub enum Command {
         from: StoreId,
     },
     /// Ends a move that is not possible. The chunk stays where it is.
-    EndMove {
-        handle: ChunkHandle,
-    },
+    EndMove { handle: ChunkHandle },
     /// Marks a store as suspected although it has a lease, or removes that mark.
-    Suspect {
-        store: StoreId,
-        suspected: bool,
-    },
+    Suspect { store: StoreId, suspected: bool },
     /// A primary is about to write to a chunk that a snapshot may need unchanged.
-    Fork {
-        handle: ChunkHandle,
-        epoch: Epoch,
-    },
+    Fork { handle: ChunkHandle, epoch: Epoch },
     /// All replicas have created a fork.
     Forked {
         handle: ChunkHandle,
@@ -137,23 +114,13 @@ pub enum Command {
         length: u64,
     },
     /// A client with lock delegations loses them: it has been silent for too long, or the stores enforce its fence.
-    EndLocks {
-        holder: ClientId,
-    },
+    EndLocks { holder: ClientId },
     /// All masters know this state machine version: it applies from here on.
-    Rules {
-        number: u16,
-    },
+    Rules { number: u16 },
     /// A store reports its host, directory and disk.
-    StoreDetails {
-        store: StoreId,
-        details: StoreDetails,
-    },
+    StoreDetails { store: StoreId, details: StoreDetails },
     /// Like `Register`, from a chunkserver with a certificate. Masters accept it with `Feature::Certificates`.
-    RegisterBy {
-        server: ServerId,
-        register: Register,
-    },
+    RegisterBy { server: ServerId, register: Register },
     /// Changes certificates, tokens or rights. Masters accept it with `Feature::Certificates`.
     Access(AccessCommand),
     /// Like `Mutate`, from a client that is limited to a directory. Access is checked when the
@@ -168,15 +135,9 @@ pub enum Command {
     },
     /// A client with delegations of directories has been silent for too long, and loses them. Masters accept it with
     /// `Feature::Delegations`.
-    EndDelegations {
-        holder: ClientId,
-    },
+    EndDelegations { holder: ClientId },
     /// A store reports how far its log is durable. Masters accept it with `Feature::LogPositions`.
-    StorePosition {
-        store: StoreId,
-        session: SessionId,
-        position: u64,
-    },
+    StorePosition { store: StoreId, session: SessionId, position: u64 },
     /// Begins a job for a chunk in a new epoch. Masters accept it with `Feature::Erasure`.
     Recode {
         handle: ChunkHandle,
@@ -195,13 +156,9 @@ pub enum Command {
         report: JobReport,
     },
     /// A sealed chunk was overwritten, so the times of its file change. Masters accept it with `Feature::Overwritten`.
-    Overwritten {
-        handle: ChunkHandle,
-    },
+    Overwritten { handle: ChunkHandle },
     /// A client with lock delegations has been silent for too long, and is fenced. Masters accept it with `Feature::Fences`.
-    Fence {
-        holder: ClientId,
-    },
+    Fence { holder: ClientId },
     /// Begins an attempt to add a replica on a store that the leader has chosen. Masters accept it with `Feature::Planner`.
     Copy {
         handle: ChunkHandle,
@@ -260,10 +217,7 @@ pub enum JobPlan {
         stores: Vec<StoreId>,
     },
     /// Rebuilds one strip, on another store or in place.
-    Rebuild {
-        position: u8,
-        store: StoreId,
-    },
+    Rebuild { position: u8, store: StoreId },
     /// Replaces the chunk's strips by replicas.
     Decode {
         /// The stores of the new replicas, the primary first.
@@ -329,20 +283,14 @@ pub enum AccessCommand {
         to: ServerId,
     },
     /// Removes a member.
-    Remove {
-        who: Principal,
-    },
+    Remove { who: Principal },
     /// Adds an authority, which signs from now on. The earlier ones stay trusted.
-    Rotate {
-        authority: AuthorityKey,
-    },
+    Rotate { authority: AuthorityKey },
     /// Ends trust in all authorities but the latest.
     FinishRotation,
     /// Sets whether callers without a certificate are served, too. This is the only entry that an open cluster
     /// accepts before `Found`, and it has no effect until then.
-    SetPermissive {
-        on: bool,
-    },
+    SetPermissive { on: bool },
     /// Certifies a chunkserver that runs without a certificate, under its existing id.
     Enroll {
         /// 128 random bits of the chunkserver, as in `Register`.
@@ -357,15 +305,9 @@ pub enum AccessCommand {
         secret: Secret,
     },
     /// Chunkservers and clients have shown certificates of the latest authority. Masters accept it with `Feature::LimitedClients`.
-    Renewed {
-        authority: PublicKey,
-        members: Vec<Principal>,
-    },
+    Renewed { authority: PublicKey, members: Vec<Principal> },
     /// During a rotation: a master has made a new key. Masters accept it with `Feature::LimitedClients`.
-    ReplaceKey {
-        master: u64,
-        key: PublicKey,
-    },
+    ReplaceKey { master: u64, key: PublicKey },
     /// Adds an S3 key. Masters accept it with `Feature::Objects`.
     AddS3Key(NewS3Key),
 }
