@@ -188,7 +188,7 @@ impl Metadata {
         chunk.sealed |= sealed;
         let file = chunk.file;
         self.chunks.put(handle, chunk);
-        if self.tree.inodes.contains_key(&file) {
+        if self.tree.inodes().contains_key(&file) {
             self.tree.change_file(file, |inode| inode.set_length(handle, length, sealed));
         }
     }

@@ -31,12 +31,8 @@ use crate::sharing::overwriting::Mark;
 use crate::snapshots::table::{Forking, Snapshot, SnapshotHead, SnapshotTables, Snapshots};
 use crate::stores::AcceptedSize;
 use crate::tree::Tree;
-use crate::tree::attribute_totals::AttributeTotals;
 use crate::tree::inode::Extra;
-use crate::tree::name::Name;
-use crate::tree::packed::Packed;
 use crate::tree::totals::Totals;
-use crate::tree::uploads::UploadIndex;
 use crate::{
     AuthorityKey, Body, Chunk, Inode, Job, Locks, Metadata, RULES, Removals, Repair, StoreRecord, Stores,
 };
@@ -231,15 +227,15 @@ impl Metadata {
             store_table_version: stores.version,
         }))?;
         out(Part::Rules(self.rules.0))?;
-        parts(self.tree.inodes.iter(), Part::Inodes, &mut out)?;
-        let entries = self.tree.dentries.iter();
+        parts(self.tree.inodes().iter(), Part::Inodes, &mut out)?;
+        let entries = self.tree.dentries().iter();
         let entries = entries.map(|((parent, name), child)| ((*parent, name.bytes().to_vec()), child));
         parts(entries, Part::Dentries, &mut out)?;
-        parts(all(&self.tree.policies), Part::Policies, &mut out)?;
-        parts(all(&self.tree.totals), Part::Totals, &mut out)?;
-        owned_parts(self.tree.tags.iter(), Part::Tags, &mut out)?;
+        parts(all(self.tree.policies()), Part::Policies, &mut out)?;
+        parts(all(self.tree.totals()), Part::Totals, &mut out)?;
+        owned_parts(self.tree.tags().iter(), Part::Tags, &mut out)?;
         parts(all(&self.quotas), Part::Quotas, &mut out)?;
-        for (id, extra) in &self.tree.extras {
+        for (id, extra) in self.tree.extras() {
             // One inode per part, because extended attributes can be large.
             out(Part::Extra(*id, extra.clone()))?;
         }
@@ -266,15 +262,15 @@ impl Metadata {
         for (number, snapshot) in snapshots.snapshots.iter().rev() {
             out(Part::Snapshot(*number, snapshot.head.clone()))?;
             let tree = &snapshot.tree;
-            let inodes = tree.inodes.unlike(&base.inodes).map(|(id, inode)| (id, inode.cloned()));
+            let inodes = tree.inodes().unlike(base.inodes()).map(|(id, inode)| (id, inode.cloned()));
             owned_parts(inodes, Part::OtherInodes, &mut out)?;
-            let dentries = unlike(&tree.dentries, &base.dentries);
+            let dentries = unlike(tree.dentries(), base.dentries());
             let dentries = dentries.map(|((dir, name), child)| ((dir, name.bytes().to_vec()), child));
             owned_parts(dentries, Part::OtherDentries, &mut out)?;
-            owned_parts(unlike(&tree.policies, &base.policies), Part::OtherPolicies, &mut out)?;
-            owned_parts(unlike(&tree.totals, &base.totals), Part::OtherTotals, &mut out)?;
-            owned_parts(tree.tags.unlike(&base.tags), Part::OtherTags, &mut out)?;
-            for (id, extra) in unlike(&tree.extras, &base.extras) {
+            owned_parts(unlike(tree.policies(), base.policies()), Part::OtherPolicies, &mut out)?;
+            owned_parts(unlike(tree.totals(), base.totals()), Part::OtherTotals, &mut out)?;
+            owned_parts(tree.tags().unlike(base.tags()), Part::OtherTags, &mut out)?;
+            for (id, extra) in unlike(tree.extras(), base.extras()) {
                 out(Part::OtherExtra(id, extra))?;
             }
             base = tree;
@@ -328,7 +324,7 @@ impl Metadata {
         parts(all(self.trash.quotas_of_entries()), Part::TrashQuotas, &mut out)?;
         parts(all(&stores.labels), Part::StoreLabels, &mut out)?;
         parts(all(&self.cold_policies), Part::ColdPolicies, &mut out)?;
-        owned_parts(self.tree.data_times.iter(), Part::DataTimes, &mut out)?;
+        owned_parts(self.tree.data_times().iter(), Part::DataTimes, &mut out)?;
         owned_parts(self.events.recorded(), Part::Events, &mut out)?;
         parts(all(self.events.open()), Part::OpenProblems, &mut out)?;
         parts(all(self.load_history.all()), Part::Minutes, &mut out)?;
@@ -339,7 +335,7 @@ impl Metadata {
     /// Decodes the parts that `encode` has made.
     pub fn decode(parts: impl Iterator<Item = impl AsRef<[u8]>>) -> Result<Metadata, Code> {
         let mut state = Metadata::new();
-        state.tree.inodes = Packed::new();
+        state.tree.remove_inode(FileId::ROOT);
         let (mut chunks, mut stores) = (state.chunks.tables().clone(), state.stores.tables().clone());
         let (mut repairs, mut snapshots) = (state.repairs.tables().clone(), state.snapshots.tables().clone());
         let (mut removals, mut locks) = (RemovalTables::default(), LockTables::default());
@@ -377,14 +373,10 @@ impl Metadata {
                 }
                 Part::Inodes(list) => {
                     list.iter().for_each(|(_, inode)| name_policy(inode));
-                    state.tree.inodes.extend(list);
+                    state.tree.restore_inodes(as_diff(list));
                 }
-                Part::Dentries(list) => {
-                    let named =
-                        list.into_iter().map(|((parent, name), child)| ((parent, Name::new(&name)), child));
-                    state.tree.dentries.extend(named);
-                }
-                Part::Policies(list) => state.tree.policies.extend(list),
+                Part::Dentries(list) => state.tree.restore_dentries(as_diff(list)),
+                Part::Policies(list) => state.tree.restore_policies(as_diff(list)),
                 Part::Chunks(list) => chunks.chunks.extend(list),
                 Part::StripSets(list) => chunks.strip_sets.extend(list),
                 Part::Codings(list) => chunks.codings.extend(list),
@@ -409,10 +401,8 @@ impl Metadata {
                 Part::TrashQuotas(list) => {
                     list.into_iter().for_each(|(key, quota)| state.trash.set_quota(key, Some(quota)))
                 }
-                Part::Extra(id, extra) => drop(state.tree.extras.insert(id, extra)),
-                Part::OtherExtra(id, extra) => {
-                    make_like(&mut tree_of(&mut snapshots, latest)?.extras, [(id, extra)])
-                }
+                Part::Extra(id, extra) => state.tree.restore_extra(id, Some(extra)),
+                Part::OtherExtra(id, extra) => tree_of(&mut snapshots, latest)?.restore_extra(id, extra),
                 Part::Orders(list) => removals.unconfirmed.extend(list),
                 Part::Deletions(list) => removals.deletions.extend(list),
                 Part::Repairs(list) => repairs.repairs.extend(list),
@@ -431,22 +421,13 @@ impl Metadata {
                     latest = Some(number);
                 }
                 Part::OtherInodes(list) => {
-                    let inodes = &mut tree_of(&mut snapshots, latest)?.inodes;
-                    for (id, inode) in list {
-                        inode.iter().for_each(&mut name_policy);
-                        match inode {
-                            Some(inode) => inodes.insert(id, inode),
-                            None => inodes.remove(&id),
-                        };
-                    }
+                    list.iter().flat_map(|(_, inode)| inode).for_each(&mut name_policy);
+                    tree_of(&mut snapshots, latest)?.restore_inodes(list);
                 }
-                Part::OtherDentries(list) => {
-                    let named = list.into_iter().map(|((dir, name), child)| ((dir, Name::new(&name)), child));
-                    make_like(&mut tree_of(&mut snapshots, latest)?.dentries, named);
-                }
-                Part::OtherPolicies(list) => make_like(&mut tree_of(&mut snapshots, latest)?.policies, list),
-                Part::Totals(list) => state.tree.totals.extend(list),
-                Part::OtherTotals(list) => make_like(&mut tree_of(&mut snapshots, latest)?.totals, list),
+                Part::OtherDentries(list) => tree_of(&mut snapshots, latest)?.restore_dentries(list),
+                Part::OtherPolicies(list) => tree_of(&mut snapshots, latest)?.restore_policies(list),
+                Part::Totals(list) => state.tree.restore_totals(as_diff(list)),
+                Part::OtherTotals(list) => tree_of(&mut snapshots, latest)?.restore_totals(list),
                 Part::Quotas(list) => state.quotas.extend(list),
                 Part::Kept(list) => snapshots.kept.extend(list),
                 Part::Forks(list) => snapshots.forks.extend(list),
@@ -467,9 +448,7 @@ impl Metadata {
                 Part::MaintainedMasters(list) => stores.maintained_masters.extend(list),
                 Part::StoreLabels(list) => stores.labels.extend(list),
                 Part::ColdPolicies(list) => state.cold_policies.extend(list),
-                Part::DataTimes(list) => {
-                    list.into_iter().for_each(|(id, second)| state.tree.data_times.put(id, second))
-                }
+                Part::DataTimes(list) => state.tree.restore_data_times(list),
                 Part::Events(list) => list.into_iter().for_each(|recorded| state.events.put(recorded)),
                 Part::OpenProblems(list) => state.events.restore_open(list),
                 Part::Minutes(list) => state.load_history.restore(list),
@@ -503,10 +482,10 @@ impl Metadata {
                 Part::HistoryKeepers(list) => {
                     list.into_iter().for_each(|(id, ())| state.access.history_keepers.add(id))
                 }
-                Part::Tags(list) => list.into_iter().for_each(|(id, tag)| state.tree.tags.set(id, Some(tag))),
+                Part::Tags(list) => list.into_iter().for_each(|(id, tag)| state.tree.set_tag(id, Some(tag))),
                 Part::OtherTags(list) => {
-                    let tags = &mut tree_of(&mut snapshots, latest)?.tags;
-                    list.into_iter().for_each(|(id, tag)| tags.set(id, tag));
+                    let tree = tree_of(&mut snapshots, latest)?;
+                    list.into_iter().for_each(|(id, tag)| tree.set_tag(id, tag));
                 }
                 Part::Rules(number) if number > RULES => return Err(Code::UnknownVersion),
                 Part::Rules(number) => state.rules = Rules(number),
@@ -523,8 +502,7 @@ impl Metadata {
         (state.repairs, state.snapshots) = (RepairAttempts::restore(repairs), Snapshots::restore(snapshots));
         (state.removals, state.locks) = (Removals::restore(removals), Locks::restore(locks));
         state.recent_changes = RecentChanges::from(state.clock_ns);
-        state.tree.uploads = UploadIndex::of(&state.tree);
-        state.tree.attribute_totals = AttributeTotals::of(&state.tree);
+        state.tree.rebuild_indexes();
         state.settle_ledger();
         state.access.count_roots();
         Ok(state)
@@ -552,14 +530,7 @@ fn unlike<'a, K: Ord + Clone, V: PartialEq + Clone>(
     })
 }
 
-fn make_like<K: Ord + Clone, V: Clone>(
-    map: &mut OrdMap<K, V>,
-    list: impl IntoIterator<Item = (K, Option<V>)>,
-) {
-    for (key, value) in list {
-        match value {
-            Some(value) => map.insert(key, value),
-            None => map.remove(&key),
-        };
-    }
+/// The rows of a table, as its difference from an empty table.
+fn as_diff<K, V>(rows: Vec<(K, V)>) -> impl Iterator<Item = (K, Option<V>)> {
+    rows.into_iter().map(|(key, value)| (key, Some(value)))
 }

@@ -206,7 +206,7 @@ impl Metadata {
         // No two entries have the same time.
         self.clock_ns = (self.clock_ns + 1).max(entry.stamp_ns);
         let next = self.next_file;
-        self.tree.data_times.keep_new_ones(self.does_age_matter());
+        self.tree.record_data_times(self.does_age_matter());
         if self.end_overwriting() {
             self.remember_changes(Some(requests::command::NO_CLIENT), next);
         }
@@ -363,14 +363,14 @@ impl Metadata {
     pub fn counts(&self) -> (u64, u64, u64) {
         let degraded =
             self.replica_counts(|id| self.stores.is_up(id)).into_iter().filter(|c| c.live < c.want);
-        (self.tree.inodes.len() as u64, self.chunks.len() as u64, degraded.map(|c| c.chunks).sum())
+        (self.tree.inodes().len() as u64, self.chunks.len() as u64, degraded.map(|c| c.chunks).sum())
     }
 
     /// Panics if an invariant does not hold. For tests and the simulator: it reads the whole state.
     pub fn check(&self) {
         let mut names: BTreeMap<FileId, u32> = BTreeMap::new();
-        for ((parent, name), child) in self.tree.dentries.iter() {
-            assert!(self.tree.inodes.contains_key(child), "{name:?} names a missing inode");
+        for ((parent, name), child) in self.tree.dentries().iter() {
+            assert!(self.tree.inodes().contains_key(child), "{name:?} names a missing inode");
             assert!(self.tree.is_directory(*parent));
             *names.entry(*child).or_default() += 1;
             assert!(
@@ -378,7 +378,7 @@ impl Metadata {
                 "{name:?}: its directory is missing in the inode"
             );
         }
-        for (id, inode) in self.tree.inodes.iter() {
+        for (id, inode) in self.tree.inodes().iter() {
             match &inode.body {
                 Body::Directory { entries, directories } => {
                     // An inode with several names counts in one directory, once.
@@ -390,7 +390,7 @@ impl Metadata {
                     children.dedup();
                     let sum = children
                         .into_iter()
-                        .filter(|child| self.tree.inodes[child].parent == id)
+                        .filter(|child| self.tree.inodes()[child].parent == id)
                         .map(|child| self.tree.weight(child))
                         .fold((0, 0), |sum, w| (sum.0 + w.entries, sum.1 + w.bytes));
                     let totals = self.tree.totals_of(id);
@@ -438,6 +438,7 @@ impl Metadata {
         self.locks.check();
         self.delegations.check(&self.tree);
         self.check_homes();
+        self.tree.check_indexes();
         self.check_objects();
         self.check_ledger();
         self.check_tiers();

@@ -256,7 +256,7 @@ impl Metadata {
     pub(crate) fn new_inode(&mut self, inode: Inode) -> FileId {
         let id = FileId(self.next_file);
         self.next_file += 1;
-        self.tree.inodes.insert(id, inode);
+        self.tree.put_inode(id, inode);
         id
     }
 
@@ -272,10 +272,10 @@ impl Metadata {
         let (parent, name) = self.parent_of(path, false, now)?;
         require_at(self.tree.child(parent, &name).is_none(), Code::Exists, path)?;
         self.within_quotas(parent, Totals::NOTHING, Totals::of_entries(1), |_| false)?;
-        let inode = inode.owned(owner, &self.tree.inodes[&parent]);
+        let inode = inode.owned(owner, &self.tree.inodes()[&parent]);
         let id = match id {
             Some(id) => {
-                self.tree.inodes.insert(id, inode);
+                self.tree.put_inode(id, inode);
                 id
             }
             None => self.new_inode(inode),
@@ -335,7 +335,7 @@ impl Metadata {
         let above: Vec<FileId> = self.tree.upwards(from_parent).collect();
         self.within_quotas(to_parent, minus, plus, |dir| above.contains(&dir))?;
         if let Some(old) = old {
-            match (&self.tree.inodes[&old].body, self.tree.is_directory(id)) {
+            match (&self.tree.inodes()[&old].body, self.tree.is_directory(id)) {
                 (Body::Directory { entries: 1.., .. }, _) => return refuse(Code::NotEmpty, to),
                 (Body::Directory { .. }, false) => return refuse(Code::IsADirectory, to),
                 (Body::Directory { .. }, true) => {}
@@ -434,7 +434,7 @@ impl Metadata {
         let (parent, name) = self.parent_of(path, false, now)?;
         let id = or_not_found(self.tree.child(parent, &name), path)?;
         self.tree.refuse_others(user, parent, id, path)?;
-        match (&self.tree.inodes[&id].body, only) {
+        match (&self.tree.inodes()[&id].body, only) {
             (Body::Directory { .. }, ExpectedKind::NoDirectory) => return refuse(Code::IsADirectory, path),
             (Body::Directory { entries: 1.., .. }, _) if !recursive => return refuse(Code::NotEmpty, path),
             (Body::Directory { .. }, _) => {}
@@ -450,7 +450,7 @@ impl Metadata {
     /// Earlier versions only keep the last name of an inode.
     pub(crate) fn delete_entry(&mut self, parent: FileId, name: &[u8], path: &[u8], now: i64) {
         if self.tree.policy_of(parent).trash == Some(false) && !self.access.history_keepers.is_acting() {
-            let body = self.tree.child(parent, name).map(|old| &self.tree.inodes[&old].body);
+            let body = self.tree.child(parent, name).map(|old| &self.tree.inodes()[&old].body);
             if self.rules.has(Feature::TrashGrace)
                 && matches!(body, Some(Body::Directory { entries: 1.., .. }))
             {
@@ -490,7 +490,7 @@ impl Metadata {
                 false => self.replace_entry(parent, &name, now),
             }
         }
-        let inode = Inode::symlink(target, now).owned(owner, &self.tree.inodes[&parent]);
+        let inode = Inode::symlink(target, now).owned(owner, &self.tree.inodes()[&parent]);
         let id = self.new_inode(inode);
         self.tree.link(parent, name, id, now);
         Ok(MasterReply::Attr(self.attr(id)))

@@ -20,7 +20,6 @@ mod put;
 mod uploads;
 
 use crate::tree::inode::{Body, Inode, Origin};
-use crate::tree::uploads::UploadIndex;
 use crate::tree::{or_not_found, refuse};
 use crate::{Answer, Limits, Metadata};
 use common::wire::objects::{Condition, Object, ObjectInfo, StatObject, Version};
@@ -46,7 +45,7 @@ impl Metadata {
             }
         };
         let (attr, extra) = match self.view(id) {
-            Some((tree, inner)) => (self.attr(id), tree.extras.get(&inner)),
+            Some((tree, inner)) => (self.attr(id), tree.extras().get(&inner)),
             None => (self.snapshots_attr(id.snapshot_and_file().1), None),
         };
         let all = extra.iter().flat_map(|extra| &extra.xattrs);
@@ -57,8 +56,8 @@ impl Metadata {
     /// An inode of the live tree or of a snapshot. For the list of a directory's snapshots, the directory.
     fn inode(&self, id: FileId) -> Option<&Inode> {
         match id.snapshot_and_file() {
-            (FileId::SNAPSHOT_MAX, directory) => self.tree.inodes.get(&directory),
-            _ => self.view(id).and_then(|(tree, inner)| tree.inodes.get(&inner)),
+            (FileId::SNAPSHOT_MAX, directory) => self.tree.inodes().get(&directory),
+            _ => self.view(id).and_then(|(tree, inner)| tree.inodes().get(&inner)),
         }
     }
 
@@ -77,7 +76,7 @@ impl Metadata {
     /// Whether this is a directory that has a key itself.
     fn is_directory_key(&self, id: FileId) -> bool {
         let Some((tree, inner)) = self.view(id) else { return false };
-        match tree.inodes[&inner].origin() {
+        match tree.inodes()[&inner].origin() {
             Origin::Key => true,
             Origin::Put => false,
             Origin::Other => self.entries_in(id) == Some(0),
@@ -106,7 +105,7 @@ impl Metadata {
         ObjectInfo {
             version: Version { file: id, ctime_ns: inode.ctime_ns, length },
             mtime_ns: inode.mtime_ns,
-            tag: self.view(id).and_then(|(tree, inner)| tree.tags.get(inner)),
+            tag: self.view(id).and_then(|(tree, inner)| tree.tags().get(inner)),
         }
     }
 
@@ -123,7 +122,7 @@ impl Metadata {
     /// Changes the entries of a directory but preserves `Origin::Put`, so that an implicit directory is still
     /// removed with its last entry.
     fn change_keys(&mut self, directory: FileId, change: impl FnOnce(&mut Metadata)) {
-        let origin = self.tree.inodes[&directory].origin();
+        let origin = self.tree.inodes()[&directory].origin();
         change(self);
         if origin == Origin::Put {
             self.tree.change(directory, |inode| inode.set_origin(origin));
@@ -132,12 +131,11 @@ impl Metadata {
 
     /// Panics if tags or origins contradict the inodes.
     pub(crate) fn check_objects(&self) {
-        assert_eq!(self.tree.uploads, UploadIndex::of(&self.tree), "the index of uploads is wrong");
-        for (id, _) in self.tree.tags.iter() {
-            let inode = self.tree.inodes.get(&id).unwrap_or_else(|| panic!("{id} is gone, and has a tag"));
+        for (id, _) in self.tree.tags().iter() {
+            let inode = self.tree.inodes().get(&id).unwrap_or_else(|| panic!("{id} is gone, and has a tag"));
             assert!(!inode.open, "{id} has a tag, and can grow without a report");
         }
-        for (id, inode) in self.tree.inodes.iter() {
+        for (id, inode) in self.tree.inodes().iter() {
             match (inode.origin(), &inode.body) {
                 (Origin::Other, _) | (_, Body::Directory { .. }) => {}
                 (Origin::Put, Body::File(_)) => {

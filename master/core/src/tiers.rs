@@ -60,7 +60,7 @@ impl Metadata {
 
     /// The tree that tells where the file of a chunk is, or was: the live one, or that of a snapshot that keeps the chunk.
     pub(crate) fn tree_with(&self, handle: ChunkHandle, chunk: &Chunk) -> Option<&Tree> {
-        match self.tree.inodes.contains_key(&chunk.file) {
+        match self.tree.inodes().contains_key(&chunk.file) {
             true => Some(&self.tree),
             false => Some(&self.snapshots.get(&self.snapshots.kept_for(handle)?)?.tree),
         }
@@ -108,7 +108,7 @@ impl Metadata {
             unfinished.extend(parts.next().map(|_| id));
             drop(parts);
             let Policy { mut replication, label, .. } = self.tree.policy_of(id);
-            let own = self.file_policies[&self.tree.inodes[&id].policy].clone();
+            let own = self.file_policies[&self.tree.inodes()[&id].policy].clone();
             // The administrator may know only one name of a file, and must not take replicas from the others.
             if self.tree.names(id) > 1 {
                 let directories = self.tree.parents(id).into_iter().take(DIRECTORIES_MAX);
@@ -116,8 +116,8 @@ impl Metadata {
                     directories.map(|at| self.tree.policy_of(at).replication).fold(own.replication, Ord::max);
             }
             let number = self.file_policies.intern(Policy { replication, label, ..own });
-            if number != self.tree.inodes[&id].policy {
-                self.tree.inodes.get_mut(&id).expect("it was just seen").policy = number;
+            if number != self.tree.inodes()[&id].policy {
+                self.tree.set_file_policy(id, number);
             }
             for handle in handles.into_iter().filter(|handle| *handle != ChunkHandle::HOLE) {
                 self.want_replicas(handle, replication.expect("an effective policy is complete"));
@@ -147,7 +147,7 @@ impl Metadata {
 
     /// Panics if a policy or a time belongs to an inode that is gone.
     pub(crate) fn check_tiers(&self) {
-        assert!(self.cold_policies.keys().all(|directory| self.tree.inodes.contains_key(directory)));
-        assert!(self.tree.data_times.iter().all(|(file, _)| self.tree.file(file).is_some()));
+        assert!(self.cold_policies.keys().all(|directory| self.tree.inodes().contains_key(directory)));
+        assert!(self.tree.data_times().iter().all(|(file, _)| self.tree.file(file).is_some()));
     }
 }

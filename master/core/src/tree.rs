@@ -2,12 +2,13 @@
 //! The maps of a tree share their structure with copies, so copying it takes no time, and a copy never
 //! changes.
 
-pub(crate) mod attribute_totals;
+mod attribute_totals;
 mod data_times;
 pub(crate) mod inode;
 pub(crate) mod name;
 pub(crate) mod packed;
 pub(crate) mod policies;
+mod tables;
 mod tags;
 pub(crate) mod totals;
 pub(crate) mod uploads;
@@ -32,25 +33,25 @@ use uploads::UploadIndex;
 /// Directories, and the inodes that they name.
 #[derive(Clone, Debug)]
 pub(crate) struct Tree {
-    pub inodes: Packed<FileId, Inode>,
-    pub dentries: OrdMap<(FileId, Name), FileId>,
-    pub policies: OrdMap<FileId, Policy>,
+    inodes: Packed<FileId, Inode>,
+    dentries: OrdMap<(FileId, Name), FileId>,
+    policies: OrdMap<FileId, Policy>,
     /// The totals of everything below each directory that is not empty.
-    pub totals: OrdMap<FileId, Totals>,
+    totals: OrdMap<FileId, Totals>,
     /// The bytes of extended attributes below each directory. Complete only in the live tree.
-    pub attribute_totals: AttributeTotals,
+    attribute_totals: AttributeTotals,
     /// The attributes that few inodes have.
-    pub extras: OrdMap<FileId, Arc<Extra>>,
+    extras: OrdMap<FileId, Arc<Extra>>,
     /// Digests of the data of objects. Any change to a file's data removes its tag.
-    pub tags: Tags,
+    tags: Tags,
     /// When the data of files last changed. Complete only in the live tree.
-    pub data_times: DataTimes,
+    data_times: DataTimes,
     /// The directories with multipart uploads. Complete only in the live tree.
-    pub uploads: UploadIndex,
+    uploads: UploadIndex,
     /// Inodes that the current log entry has changed, and whether they got or lost a name.
-    pub changed: Vec<(FileId, bool)>,
+    changed: Vec<(FileId, bool)>,
     /// Unnamed inodes whose totals or extended attributes the current log entry has changed.
-    pub reweighed: Vec<FileId>,
+    reweighed: Vec<FileId>,
 }
 
 /// The policy that applies where no directory sets another one.

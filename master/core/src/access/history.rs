@@ -159,7 +159,7 @@ impl Metadata {
         let uploads = UPLOADS.as_bytes();
         let is_uploads = |(child, parent): (FileId, FileId)| self.tree.child(parent, uploads) == Some(child);
         let mut upwards = self.tree.upwards(deepest).zip(self.tree.above(deepest));
-        let is_off = |at: FileId| self.tree.policies.get(&at).is_some_and(|own| own.trash == Some(false));
+        let is_off = |at: FileId| self.tree.policies().get(&at).is_some_and(|own| own.trash == Some(false));
         self.is_within(by.root, deepest).then(|| Exposure {
             has_no_trash: self.tree.policy_of(deepest).trash == Some(false),
             is_below_no_trash: is_off(deepest) || self.tree.above(deepest).any(is_off),

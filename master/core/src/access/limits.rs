@@ -103,7 +103,7 @@ impl Metadata {
 
     /// Refuses anything but a directory of the live tree.
     pub(super) fn may_be_root(&self, root: FileId) -> Answer<()> {
-        let is_directory = self.tree.inodes.contains_key(&root) && self.tree.is_directory(root);
+        let is_directory = self.tree.inodes().contains_key(&root) && self.tree.is_directory(root);
         require(is_directory && self.tree.is_live(root), Code::NotADirectory, root)
     }
 
@@ -450,7 +450,7 @@ impl Metadata {
     /// one of another directory in which the file has a name, too.
     fn is_foreign_quota(&self, by: &Limits, mutation: &Mutation) -> bool {
         let written = describe_mutation(mutation).files.into_iter().find(|(_, how)| *how == FileUse::Writes);
-        let owner = written.and_then(|(file, _)| self.tree.inodes.get(&file)).map(|inode| inode.parent);
+        let owner = written.and_then(|(file, _)| self.tree.inodes().get(&file)).map(|inode| inode.parent);
         self.tree.above(by.root).any(|dir| self.quotas.contains_key(&dir))
             || owner.is_some_and(|dir| !self.is_within(by.root, dir))
     }
@@ -484,7 +484,7 @@ impl Metadata {
     pub(crate) fn forget_root(&mut self, root: FileId) {
         if self.access.roots.is_empty() {
             self.homes = imbl::OrdMap::new();
-        } else if !self.tree.inodes.contains_key(&root) {
+        } else if !self.tree.inodes().contains_key(&root) {
             self.forget_home(root);
         }
     }
@@ -492,8 +492,8 @@ impl Metadata {
     pub(crate) fn check_homes(&self) {
         for (inode, home) in &self.homes {
             assert_ne!(inode, home, "{inode} is its own home");
-            let is_gone = !self.tree.inodes.contains_key(inode) && self.access.roots.contains_key(inode);
-            let is_nameless = self.tree.inodes.get(inode).is_some_and(|inode| inode.parent == NOWHERE);
+            let is_gone = !self.tree.inodes().contains_key(inode) && self.access.roots.contains_key(inode);
+            let is_nameless = self.tree.inodes().get(inode).is_some_and(|inode| inode.parent == NOWHERE);
             assert!(is_gone || is_nameless, "{inode} has a home, and a name or no inode");
         }
     }

@@ -446,7 +446,7 @@ impl Metadata {
         if parts[at].length <= length {
             return;
         }
-        let mut inode = self.tree.inodes[&file].clone();
+        let mut inode = self.tree.inodes()[&file].clone();
         let body = inode.file_mut();
         body.keep(at + 1, Some(length));
         if at + 1 < parts.len() {
@@ -494,7 +494,7 @@ impl Metadata {
     /// and gateways delete old uploads.
     fn rescue_uploads(&mut self, wall_ns: i64) -> Vec<FoundUpload> {
         let of_buckets =
-            self.tree.dentries.iter().filter(|((_, name), _)| name.bytes() == UPLOADS.as_bytes());
+            self.tree.dentries().iter().filter(|((_, name), _)| name.bytes() == UPLOADS.as_bytes());
         let of_buckets: Vec<_> = of_buckets.map(|((bucket, _), uploads)| (*bucket, *uploads)).collect();
         let mut found = vec![];
         for (bucket, uploads) in of_buckets {
@@ -504,7 +504,7 @@ impl Metadata {
             let with_parts =
                 self.tree.entries(uploads).filter(|(id, _)| self.tree.entries(*id).next().is_some());
             for (id, name) in with_parts.map(|(id, name)| (id, name.to_vec())).collect::<Vec<_>>() {
-                let mut xattrs = self.tree.extras.get(&id).into_iter().flat_map(|extra| &extra.xattrs);
+                let mut xattrs = self.tree.extras().get(&id).into_iter().flat_map(|extra| &extra.xattrs);
                 let key = xattrs.find(|(name, _)| name == UPLOAD_KEY_XATTR).map(|(_, key)| &key[..]);
                 let object = [path, key.unwrap_or_default()].join(&b'/');
                 let to = format!("{FOUND}/upload-{id}").into_bytes();
@@ -545,7 +545,7 @@ impl Metadata {
             MasterReply::Refused { code, about, .. } => return Err(Refusal::new(code, about)),
             other => panic!("unexpected reply to `Create`: {other:?}"),
         };
-        let want = self.file_policies[&self.tree.inodes[&file].policy].replication.unwrap_or(1);
+        let want = self.file_policies[&self.tree.inodes()[&file].policy].replication.unwrap_or(1);
         let (epoch, members) = (Epoch::first(self.generation).next(), copies.members());
         let mut chunk =
             Chunk { epoch, length: copies.length, file, primary: StoreId(0), set: 0, want, sealed: false };

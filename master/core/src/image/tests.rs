@@ -58,7 +58,7 @@ fn add_largest_rows(state: &mut Metadata) {
     let mut locks = LockTables::default();
     for n in 0..ROWS {
         let id = add(state, ROOT, format!("{n:0NAME_BYTES_MAX$}").as_bytes(), large.clone());
-        state.tree.extras.insert(id, extra.clone());
+        state.tree.restore_extra(id, Some(extra.clone()));
         state.trash.put((n + 1, id), Trashed { path: vec![b'x'; PATH_BYTES_MAX], deleted_ns: 0 });
         locks.holders.insert(ClientId(n.into()), Holder { name: "m".repeat(NAME_BYTES_MAX), claims: 1 });
         let claim = Claim { ranges: ranges.clone(), wide: false };
@@ -78,7 +78,7 @@ fn add_upload(state: &mut Metadata) {
 
 #[track_caller]
 fn assert_same(read: &Metadata, state: &Metadata) {
-    let same = |a: &Tree, b: &Tree| a.inodes.iter().eq(b.inodes.iter()) && a.extras == b.extras;
+    let same = |a: &Tree, b: &Tree| a.inodes().iter().eq(b.inodes().iter()) && a.extras() == b.extras();
     assert!(same(&read.tree, &state.tree) && read.trash.entries() == state.trash.entries());
     assert!(read.locks.tables().claims == state.locks.tables().claims);
     assert!(read.snapshots.keys().eq(state.snapshots.keys()));
@@ -97,7 +97,7 @@ fn the_largest_rows_of_each_kind_are_decoded_side_by_side() {
     // The snapshots are encoded as differences. The files' rows and attributes are there now.
     for id in (ROOT.0 + 1..=ROOT.0 + ROWS).map(FileId) {
         state.tree.change(id, |inode| inode.mtime_ns += 1);
-        state.tree.extras.remove(&id);
+        state.tree.restore_extra(id, None);
     }
     let parts = encoded(&state);
     let longest = parts.iter().map(Vec::len).max().unwrap();

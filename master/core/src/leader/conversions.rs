@@ -404,7 +404,7 @@ fn policy_of(
 ) -> Option<(ErasurePolicy, i64)> {
     let tree = state.tree_with(handle, chunk)?;
     let changed_ns = tree.data_time_ns(chunk.file)?;
-    let Some(inode) = state.tree.inodes.get(&chunk.file) else {
+    let Some(inode) = state.tree.inodes().get(&chunk.file) else {
         return Some((policy::of(state, tree, chunk.file)?, changed_ns));
     };
     let of_directory =

@@ -282,7 +282,7 @@ impl HealthCheck<'_> {
     /// with its space.
     fn low_labels(&self) -> impl Iterator<Item = (Policy, Space)> {
         let labelled =
-            self.tree.policies.iter().filter(|(at, own)| own.label.is_some() && self.tree.is_live(**at));
+            self.tree.policies().iter().filter(|(at, own)| own.label.is_some() && self.tree.is_live(**at));
         let main_label = self.main_policy().0.label;
         let cold =
             self.cold_policies.iter().filter(|(at, cold)| !cold.label.is_empty() && self.tree.is_live(**at));
@@ -306,7 +306,7 @@ impl HealthCheck<'_> {
         for (policy, Space { free, total }) in self.low_labels() {
             let least = policy.replication.unwrap_or(REPLICATION_DEFAULT).min(MIN_REPLICAS as u8);
             // Cold files stay where they are if their label is full.
-            let is_for_new_files = self.tree.policies.values().any(|own| own.label == policy.label);
+            let is_for_new_files = self.tree.policies().values().any(|own| own.label == policy.label);
             is_full |= is_for_new_files && self.stores.space_for(least.into(), &policy).free == 0;
             let label = policy.label.unwrap_or_default();
             let item = format!("label {label}: {} of {} MiB free", free >> 20, total >> 20);

@@ -39,7 +39,7 @@ impl Metadata {
         if self.rules.has(Feature::Acls)
             && let Some(mut acl) = self.acl(id, ACCESS)
         {
-            acl.set_mode(self.tree.inodes[&id].mode());
+            acl.set_mode(self.tree.inodes()[&id].mode());
             self.put_acl(id, ACCESS, acl);
         }
     }
@@ -51,7 +51,7 @@ impl Metadata {
         }
         let Some(default) = self.acl(parent, DEFAULT) else { return };
         let mut own = default.clone();
-        let before = self.tree.inodes[&id].mode();
+        let before = self.tree.inodes()[&id].mode();
         let mode = before & (own.mode() | !0o777);
         own.set_mode(mode);
         self.tree.change(id, |inode| inode.set_mode(mode));
@@ -64,7 +64,7 @@ impl Metadata {
     }
 
     fn acl(&self, id: FileId, name: &[u8]) -> Option<Acl> {
-        let (_, value) = self.tree.extras.get(&id)?.xattrs.iter().find(|(known, _)| known == name)?;
+        let (_, value) = self.tree.extras().get(&id)?.xattrs.iter().find(|(known, _)| known == name)?;
         Acl::parse(value)
     }
 

@@ -39,7 +39,7 @@ impl Metadata {
         let is_name = !name.is_empty() && name.len() <= NAME_BYTES_MAX && !name.contains(&0);
         require_at(is_name, Code::BadName, name)?;
         let id = self.tree.resolve(path)?;
-        let known = self.tree.extras.get(&id).map(|e| &e.xattrs[..]).unwrap_or_default();
+        let known = self.tree.extras().get(&id).map(|e| &e.xattrs[..]).unwrap_or_default();
         let at = known.iter().position(|(known, _)| known == name);
         match (at, there) {
             (Some(_), Some(false)) => return refuse(Code::Exists, name),
@@ -47,7 +47,7 @@ impl Metadata {
             (None, _) if value.is_none() => return refuse(Code::NoSuchAttribute, name),
             _ => {}
         }
-        let bytes = self.tree.extras.get(&id).map_or(0, |e| e.xattr_bytes());
+        let bytes = self.tree.extras().get(&id).map_or(0, |e| e.xattr_bytes());
         let freed = at.map_or(0, |at| name.len() + known[at].1.len());
         let taken = value.map_or(0, |value| name.len() + value.len());
         require_at(taken <= freed || bytes - freed + taken <= XATTR_BYTES_MAX, Code::AttributesTooBig, name)?;
@@ -73,12 +73,12 @@ impl Metadata {
         {
             self.stores.refuse_label(label)?;
         }
-        let own = self.tree.policies.get(&id).filter(|_| self.rules.has(Feature::MergedPolicies)).cloned();
+        let own = self.tree.policies().get(&id).filter(|_| self.rules.has(Feature::MergedPolicies)).cloned();
         let policy = match own {
             Some(own) if *policy != Policy::default() => policy.clone().or(&own),
             _ => policy.clone(),
         };
-        self.tree.policies.insert(id, policy);
+        self.tree.set_policy(id, policy);
         Ok(MasterReply::Policy(self.tree.policy_at(path)?))
     }
 }

@@ -43,7 +43,7 @@ impl Metadata {
         let (epoch, primary, members) =
             (chunk.epoch, chunk.primary, self.chunks.holders(chunk).replicas().to_vec());
         self.takes_clone(file, at, chunk.length)?;
-        let policy = &self.file_policies[&self.tree.inodes[&file].policy];
+        let policy = &self.file_policies[&self.tree.inodes()[&file].policy];
         let label = policy.label.as_deref().unwrap_or("");
         let suits = |id: &StoreId| self.stores.contains_key(id) && self.stores.is_in_label(*id, label);
         // A coded chunk has no replicas, and its `want` fits no policy.
@@ -87,7 +87,7 @@ impl Metadata {
         let parts = self.tree.file(file).expect("`takes_clone` found the file").parts();
         let count = parts.len();
         let Some(empty) = parts.last().filter(|p| p.length == 0).map(|p| p.handle) else { return };
-        let mut inode = self.tree.inodes[&file].clone();
+        let mut inode = self.tree.inodes()[&file].clone();
         inode.file_mut().keep(count - 1, None);
         self.tree.put_file(file, inode);
         self.release_chunk(empty);
@@ -108,7 +108,7 @@ impl Metadata {
     /// Checks that a file ends at `at` with a sealed chunk or a hole, and may grow by `length`.
     fn takes_clone(&self, file: FileId, at: u64, length: u64) -> Answer<()> {
         let body = self.tree.file(file).ok_or(Code::NoSuchFileId)?;
-        if self.tree.inodes[&file].open || body.length() != at || length > i64::MAX as u64 - at {
+        if self.tree.inodes()[&file].open || body.length() != at || length > i64::MAX as u64 - at {
             let about = format!("the file has {} bytes, not {at}", body.length());
             return Err(Refusal::new(Code::WrongChunkIndex, about));
         }

@@ -34,7 +34,7 @@ impl Metadata {
             None => {
                 let more = if chunk.is_some() { Totals::FILE } else { Totals::of_entries(1) };
                 self.within_quotas(parent, Totals::NOTHING, more, |_| false)?;
-                let inode = Inode::file(mode, now, 0).owned(owner, &self.tree.inodes[&parent]);
+                let inode = Inode::file(mode, now, 0).owned(owner, &self.tree.inodes()[&parent]);
                 let id = self.new_file_with_chunk(inode, self.tree.policy_of(parent), chunk)?;
                 self.tree.link(parent, name, id, now);
                 self.inherit_acl(parent, id);
@@ -90,7 +90,7 @@ impl Metadata {
         inode.policy = self.file_policies.intern(policy);
         let id = self.new_inode(inode);
         let Err(refusal) = self.first_chunk(id, chunk) else { return Ok(id) };
-        self.tree.inodes.remove(&id);
+        self.tree.remove_inode(id);
         if self.rules.has(Feature::RefusalsChangeNothing) {
             self.next_file = id.0;
             self.file_policies.forget_new(policies);
@@ -101,7 +101,7 @@ impl Metadata {
     /// Gives a file its first chunk if one is wanted and it has none.
     fn first_chunk(&mut self, id: FileId, chunk: Option<(&str, u64)>) -> Answer<()> {
         let Some(chunk) = chunk else { return Ok(()) };
-        let Body::File(file) = &self.tree.inodes[&id].body else { return Err(Code::BadArgument.into()) };
+        let Body::File(file) = &self.tree.inodes()[&id].body else { return Err(Code::BadArgument.into()) };
         if !file.parts().is_empty() {
             return Ok(());
         }
@@ -118,7 +118,7 @@ impl Metadata {
         (near, salt): (&str, u64),
         room: Room,
     ) -> Answer<ChunkHandle> {
-        let policy = self.file_policies[&self.tree.inodes[&id].policy].clone();
+        let policy = self.file_policies[&self.tree.inodes()[&id].policy].clone();
         self.may_change(id, Demand::new(minus, plus))?;
         self.new_chunk(id, &policy, near, salt, room)
     }
@@ -159,15 +159,15 @@ impl Metadata {
         let minus = old.map_or(Totals::NOTHING, |old| self.cost(old));
         let keeps = self.rules.has(Feature::KeepAttributes) && mode & KEEP_ATTRIBUTES != 0;
         let rewritten = old.filter(|old| keeps && self.tree.file(*old).is_some());
-        let counted_in = rewritten.map_or(parent, |old| self.tree.inodes[&old].parent);
+        let counted_in = rewritten.map_or(parent, |old| self.tree.inodes()[&old].parent);
         let attributes = rewritten.filter(|old| self.tree.has_xattrs(*old)).unwrap_or(file);
         let attributes = self.attribute_cost(self.tree.attribute_bytes(attributes));
         self.may_name(file, counted_in, minus, Totals { entries: 1, bytes: length.into() } + attributes)?;
         self.declare_length(file, length);
-        let mut inode = self.tree.inodes[&file].clone();
+        let mut inode = self.tree.inodes()[&file].clone();
         inode.mtime_ns = mtime_ns;
         inode.set_mode((mode & 0o7777) as u16);
-        self.tree.inodes.insert(file, inode.owned(owner, &self.tree.inodes[&parent]));
+        self.tree.put_inode(file, inode.owned(owner, &self.tree.inodes()[&parent]));
         let mut names = vec![(parent, name.clone())];
         if let Some(old) = rewritten {
             names = self.tree.names_of(old, (parent, &name));
@@ -217,14 +217,14 @@ impl Metadata {
     /// the setuid and setgid bits are cleared unless the writer is root.
     fn take_attributes(&mut self, file: FileId, old: FileId, writer: Owner) {
         const SET_ID_BITS: u16 = 0o6000;
-        let Inode { uid, gid, .. } = self.tree.inodes[&old];
-        let mode = self.tree.inodes[&old].mode();
+        let Inode { uid, gid, .. } = self.tree.inodes()[&old];
+        let mode = self.tree.inodes()[&old].mode();
         let mode = if writer.uid == 0 { mode } else { mode & !SET_ID_BITS };
         self.tree.change(file, |inode| {
             (inode.uid, inode.gid) = (uid, gid);
             inode.set_mode(mode);
         });
-        if let Some(xattrs) = self.tree.extras.get(&old).map(|extra| extra.xattrs.clone()) {
+        if let Some(xattrs) = self.tree.extras().get(&old).map(|extra| extra.xattrs.clone()) {
             self.tree.change_extra(file, |extra| extra.xattrs = xattrs);
             self.drop_description(file);
         }
@@ -272,7 +272,7 @@ impl Metadata {
 
     pub(crate) fn written(&mut self, report: &WriteReport, by: Option<ClientId>, now: i64) {
         let Some(inode) =
-            self.tree.inodes.get(&report.file).filter(|_| self.tree.file(report.file).is_some())
+            self.tree.inodes().get(&report.file).filter(|_| self.tree.file(report.file).is_some())
         else {
             return;
         };
@@ -306,7 +306,7 @@ impl Metadata {
         now: i64,
     ) -> Answer<MasterReply> {
         // The file can be deleted, and a snapshot still have the chunk.
-        if let Some(file) = self.grow(handle, length)?.filter(|file| self.tree.inodes.contains_key(file)) {
+        if let Some(file) = self.grow(handle, length)?.filter(|file| self.tree.inodes().contains_key(file)) {
             self.tree.touch(file, now, now);
         }
         Ok(MasterReply::Done)
@@ -346,7 +346,7 @@ impl Metadata {
         }
         let dropped: Vec<FilePart> = file.parts()[keep..].to_vec();
         let last = keep.checked_sub(1).map(|i| file.parts()[i]);
-        let mut inode = self.tree.inodes[&id].clone();
+        let mut inode = self.tree.inodes()[&id].clone();
         let body = inode.file_mut();
         body.keep(keep, last_length);
         if let (Some(last_length), Some(last)) =
@@ -392,7 +392,7 @@ impl Metadata {
         let missing = length.saturating_sub(file.length());
         if missing > 0 {
             // Only the primary knows how long an open chunk is.
-            require_sealed(!self.tree.inodes[&id].open)?;
+            require_sealed(!self.tree.inodes()[&id].open)?;
             self.may_grow(id, Totals::of_bytes(missing))?;
             self.push_part(id, ChunkHandle::HOLE, missing);
             self.tree.touch(id, now, now);
@@ -430,7 +430,7 @@ impl Metadata {
             added => added,
         };
         let new = chunk.map(add).transpose()?;
-        let mut inode = self.tree.inodes[&id].clone();
+        let mut inode = self.tree.inodes()[&id].clone();
         inode.file_mut().keep(0, None);
         inode.open = false;
         if let Some(handle) = new {

@@ -45,14 +45,14 @@ impl Metadata {
         if hole.handle != ChunkHandle::HOLE {
             return Ok(MasterReply::Chunk(self.chunk_info(id, index)?));
         }
-        let policy = self.file_policies[&self.tree.inodes[&id].policy].clone();
+        let policy = self.file_policies[&self.tree.inodes()[&id].policy].clone();
         let whole = policy.chunk_bytes.unwrap_or(CHUNK_BYTES_MAX);
         let from = (offset / whole * whole).max(start);
         let to = (offset / whole * whole + whole).min(start + hole.length);
         let handle = self.new_chunk(id, &policy, near, salt, Room::Ordinary)?;
-        let mut inode = self.tree.inodes[&id].clone();
+        let mut inode = self.tree.inodes()[&id].clone();
         inode.file_mut().fill(index, handle, from - start, to - from);
-        self.tree.inodes.insert(id, inode);
+        self.tree.put_inode(id, inode);
         self.drop_description_of_put(id);
         self.tree.on_data_changed(id);
         self.chunks.change(handle, |chunk| (chunk.length, chunk.sealed) = (to - from, true));
@@ -73,7 +73,7 @@ impl Metadata {
         let file = self.tree.file(id).ok_or(Code::NoSuchFileId)?;
         let (gap, index) = (offset - file.length(), file.parts().len() + 1);
         // Only the primary knows how long an open chunk is.
-        let is_possible = gap > 0 && offset < i64::MAX as u64 && !self.tree.inodes[&id].open;
+        let is_possible = gap > 0 && offset < i64::MAX as u64 && !self.tree.inodes()[&id].open;
         let about = "the offset lies beyond the end of the file";
         require(is_possible && self.rules.has(Feature::FillsBeyondEnd), Code::BeyondEnd, about)?;
         let totals = (Totals::NOTHING, Totals::of_bytes(gap + 1));
@@ -94,7 +94,7 @@ impl Metadata {
         };
         let gone: BTreeSet<ChunkHandle> =
             file.parts().iter().filter(may_go).map(|part| part.handle).collect();
-        let mut inode = self.tree.inodes[&id].clone();
+        let mut inode = self.tree.inodes()[&id].clone();
         inode.file_mut().punch(&gone);
         self.put_shortened(id, inode, gone, now);
         Ok(MasterReply::Done)

@@ -20,7 +20,6 @@ pub(crate) mod reclaim;
 
 use crate::Metadata;
 use crate::namespace::quota::credit::Destination;
-use crate::tree::attribute_totals::AttributeTotals;
 use crate::tree::inode::NOWHERE;
 use crate::tree::totals::Totals;
 use books::{Amount, Booking, Charge, Ledger, Purpose, Put};
@@ -74,22 +73,22 @@ impl Metadata {
     /// Brings the sums up to date with what was changed since the last call.
     pub(crate) fn settle_ledger(&mut self) {
         let mut touched: BTreeSet<FileId> = self.ledger.take_touched();
-        let reweighed = std::mem::take(&mut self.tree.reweighed);
+        let reweighed = self.tree.take_resized_tops();
         if self.ledger.is_empty() {
             return;
         }
-        let changed = self.tree.changed.iter().map(|(id, _)| *id).chain(reweighed);
+        let changed = self.tree.changed().iter().map(|(id, _)| *id).chain(reweighed);
         touched.extend(changed.filter(|id| self.ledger.charge(*id).is_some()));
         while let Some(top) = touched.pop_first() {
             // An open file can leave its deleted tree, when the tree is purged or through another hard link.
             for (file, at_ns) in self.ledger.reports_in(top).collect::<Vec<_>>() {
-                let now = self.tree.inodes.contains_key(&file).then(|| self.tree.top_of(file));
+                let now = self.tree.inodes().contains_key(&file).then(|| self.tree.top_of(file));
                 if now != Some(top) {
                     self.ledger.drop_report(top, file);
                     now.into_iter().for_each(|now| self.ledger.report(now, file, at_ns));
                 }
             }
-            match self.tree.inodes.get(&top).is_some_and(|inode| inode.parent == NOWHERE) {
+            match self.tree.inodes().get(&top).is_some_and(|inode| inode.parent == NOWHERE) {
                 true => self.ledger.book(top, self.booking(top)),
                 false => self.ledger.remove(top),
             }
@@ -120,7 +119,6 @@ impl Metadata {
 
     /// Panics if the sums differ from those that a master computes from a Raft snapshot.
     pub(crate) fn check_ledger(&self) {
-        assert_eq!(self.tree.attribute_totals, AttributeTotals::of(&self.tree), "wrong totals of attributes");
         let mut anew = self.clone();
         anew.ledger = Ledger::default();
         self.ledger.charges().for_each(|(id, charge)| anew.ledger.add(id, charge.clone()));

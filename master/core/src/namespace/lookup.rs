@@ -22,13 +22,13 @@ impl Metadata {
     pub fn xattrs(&self, path: &[u8]) -> Answer<Vec<(Vec<u8>, Vec<u8>)>> {
         let PathTarget::Inode(id) = self.find(path)? else { return Ok(vec![]) };
         let (tree, inner) = self.view(id).expect("just found");
-        Ok(tree.extras.get(&inner).map_or(vec![], |e| e.xattrs.clone()))
+        Ok(tree.extras().get(&inner).map_or(vec![], |e| e.xattrs.clone()))
     }
 
     /// Attributes of an inode that exists, in the live tree or in a snapshot.
     pub fn attr(&self, id: FileId) -> Attr {
         let (tree, inner) = self.view(id).expect("the caller found it");
-        let inode = &tree.inodes[&inner];
+        let inode = &tree.inodes()[&inner];
         let mut attr = Attr {
             file: id,
             kind: FileKind::File,
@@ -41,13 +41,13 @@ impl Metadata {
             open: None,
             target: vec![],
             chunk_bytes: CHUNK_BYTES_MAX,
-            atime_ns: tree.extras.get(&inner).and_then(|e| e.atime_ns).unwrap_or(inode.mtime_ns),
+            atime_ns: tree.extras().get(&inner).and_then(|e| e.atime_ns).unwrap_or(inode.mtime_ns),
             ctime_ns: inode.ctime_ns,
             links: tree.names(inner),
             device: 0,
         };
         if self.rules.has(Feature::Acls) {
-            attr.device = acl::flags(tree.extras.get(&inner).map(|extra| &**extra));
+            attr.device = acl::flags(tree.extras().get(&inner).map(|extra| &**extra));
         }
         match &inode.body {
             Body::File(file) => {
@@ -144,7 +144,7 @@ impl Metadata {
         };
         let (tree, inner) = self.view(id).expect("just found");
         require_at(tree.is_directory(inner), Code::NotADirectory, path)?;
-        let rest = tree.dentries.range((inner, Name::new(after))..);
+        let rest = tree.dentries().range((inner, Name::new(after))..);
         let rest = rest.take_while(|((parent, _), _)| *parent == inner);
         let mut rest = rest.filter(|((_, name), _)| after.is_empty() || name.bytes() != after);
         let mut entries = vec![];
@@ -166,7 +166,7 @@ impl Metadata {
         let (tree, inner) = self.view(id).ok_or_else(gone)?;
         let file = tree.file(inner).ok_or_else(gone)?;
         let number = id.snapshot_and_file().0;
-        let open = self.open_in(number, &tree.inodes[&inner]);
+        let open = self.open_in(number, &tree.inodes()[&inner]);
         let count = file.parts().len();
         let from = (from as usize).min(count);
         let to = (from + limit.clamp(1, LAYOUT_PAGE_MAX) as usize).min(count);

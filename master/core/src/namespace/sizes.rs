@@ -28,6 +28,6 @@ pub fn largest_entries(state: &Metadata, path: &[u8], limit: u32) -> Answer<Vec<
 /// The paths of these directories. Deleted directories are left out.
 pub fn paths_of_directories(state: &Metadata, mut directories: Vec<FileId>) -> Vec<(FileId, Vec<u8>)> {
     directories.truncate(LIST_PAGE_MAX as usize);
-    directories.retain(|id| state.tree.inodes.contains_key(id) && state.tree.is_directory(*id));
+    directories.retain(|id| state.tree.inodes().contains_key(id) && state.tree.is_directory(*id));
     page(state.tree.paths_of(&directories), directories.len(), |(_, path)| path.len())
 }

@@ -193,7 +193,7 @@ impl Trash {
     /// Panics if the trash contradicts itself or the tree.
     pub fn check(&self, tree: &Tree, rules: Rules) {
         for (at, file) in self.entries.keys() {
-            let named = tree.inodes.get(file).is_some_and(|inode| inode.parent != NOWHERE);
+            let named = tree.inodes().get(file).is_some_and(|inode| inode.parent != NOWHERE);
             assert!(
                 !named || *at > 0 && rules.has(Feature::TrashKeepsNames),
                 "{file} lies in the trash, and has a name"
@@ -255,7 +255,7 @@ impl Metadata {
     /// Whether an entry of the trash is only a name of a file that exists without it: the file has another name, or
     /// lost one later.
     pub(super) fn is_spare_name(&self, (at, file): (u64, FileId)) -> bool {
-        self.tree.inodes.contains_key(&file)
+        self.tree.inodes().contains_key(&file)
             && (self.tree.names(file) > 0 || self.trash.last_trashed(file) > Some(at))
     }
 
@@ -488,7 +488,7 @@ impl Metadata {
 
     /// Deletes one inode of the trash. The entries of a directory are marked for deletion one by one first.
     fn delete_trashed(&mut self, at: u64, file: FileId, now: i64) {
-        let Some(inode) = self.tree.inodes.get(&file).cloned() else {
+        let Some(inode) = self.tree.inodes().get(&file).cloned() else {
             return self.take_from_trash((at, file));
         };
         if self.rules.has(Feature::TrashKeepsNames) && self.is_spare_name((at, file)) {
@@ -519,14 +519,10 @@ impl Metadata {
             }
         }
         self.take_from_trash((at, file));
-        self.tree.inodes.remove(&file);
-        self.tree.policies.remove(&file);
-        self.tree.extras.remove(&file);
-        self.tree.tags.set(file, None);
+        self.tree.remove_inode(file);
         self.quotas.remove(&file);
         self.erasure_policies.remove(&file);
         self.cold_policies.remove(&file);
-        self.tree.data_times.forget(file);
         self.forget_home(file);
     }
 

@@ -153,7 +153,7 @@ impl Places<'_> {
             return;
         }
         for (depth, directory) in trail[..names.len()].iter().enumerate().rev() {
-            if state.tree.inodes.get(directory).is_none_or(|inode| inode.origin() != Origin::Put) {
+            if state.tree.inodes().get(directory).is_none_or(|inode| inode.origin() != Origin::Put) {
                 return;
             }
             let gone = removed.entry(*directory).or_default();

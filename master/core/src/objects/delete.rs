@@ -122,7 +122,7 @@ impl Metadata {
     pub(super) fn prune(&mut self, place: &Place, depth: usize, now: i64) {
         let goes = |at: &usize| {
             let directory = place.trail[*at];
-            self.tree.inodes[&directory].origin() == Origin::Put
+            self.tree.inodes()[&directory].origin() == Origin::Put
                 && self.entries_in(directory) == Some((*at < depth).into())
                 && !self.is_configured(directory)
         };
@@ -134,7 +134,7 @@ impl Metadata {
     /// Whether a directory must not be pruned, because it has settings or snapshots, or is the root of a
     /// client or S3 key.
     fn is_configured(&self, directory: FileId) -> bool {
-        self.tree.policies.get(&directory).is_some_and(|policy| *policy != Default::default())
+        self.tree.policies().get(&directory).is_some_and(|policy| *policy != Default::default())
             || self.quotas.contains_key(&directory)
             || self.erasure_policies.contains_key(&directory)
             || self.cold_policies.contains_key(&directory)

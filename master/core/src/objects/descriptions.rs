@@ -18,9 +18,9 @@ use common::{ClientId, Feature, FileId};
 impl Metadata {
     /// Whether a file has a content tag or S3 attributes, which `Attr` flags as `DESCRIBED`.
     pub(crate) fn is_described(&self, tree: &Tree, file: FileId) -> bool {
-        let mut xattrs = tree.extras.get(&file).into_iter().flat_map(|extra| &extra.xattrs);
+        let mut xattrs = tree.extras().get(&file).into_iter().flat_map(|extra| &extra.xattrs);
         self.rules.has(Feature::BeginWrite)
-            && (tree.tags.get(file).is_some() || xattrs.any(|(name, _)| name.starts_with(ATTRIBUTE_PREFIX)))
+            && (tree.tags().get(file).is_some() || xattrs.any(|(name, _)| name.starts_with(ATTRIBUTE_PREFIX)))
     }
 
     /// Carries out `BeginWrite`.
@@ -41,7 +41,7 @@ impl Metadata {
     /// Clears the content tag and S3 attributes after a write that may have been delayed, but only if the
     /// file still has its tag. Call this before the tag is removed.
     pub(crate) fn drop_description_of_put(&mut self, file: FileId) {
-        if self.tree.tags.get(file).is_some() {
+        if self.tree.tags().get(file).is_some() {
             self.drop_description(file);
         }
     }

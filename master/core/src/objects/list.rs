@@ -213,7 +213,7 @@ impl Metadata {
                 move |(name, _): &Entry<'a>| std::ops::RangeBounds::contains(&(from, Bound::Unbounded), name);
             return Box::new(self.snapshots.names_of(inner).into_iter().filter(is_due));
         };
-        let entries = tree.dentries.range((from.map(|name| (inner, Name::new(name))), Bound::Unbounded));
+        let entries = tree.dentries().range((from.map(|name| (inner, Name::new(name))), Bound::Unbounded));
         let entries = entries.take_while(move |((parent, _), _)| *parent == inner);
         Box::new(entries.map(move |((_, name), id)| (name.bytes(), id.in_snapshot(number))))
     }

@@ -63,7 +63,7 @@ impl Metadata {
         let snapshot = self.snapshots.values().rev().find(|snapshot| snapshot.contains(directory));
         let (mut length, mut chunks, mut policy) = (0u64, 0, None);
         for id in &files {
-            let inode = &self.tree.inodes[id];
+            let inode = &self.tree.inodes()[id];
             let Body::File(file) = &inode.body else { unreachable!("only files are used") };
             let is_as_put = inode.origin() == Origin::Put && !inode.open && !self.is_overwriting(*id);
             can_move(is_as_put, "a part was changed through a mount")?;
@@ -82,9 +82,9 @@ impl Metadata {
 
     /// Moves the chunks of the parts to an empty file.
     pub(super) fn take_parts(&mut self, parts: &Parts, to: FileId) {
-        let mut whole = self.tree.inodes[&to].clone();
+        let mut whole = self.tree.inodes()[&to].clone();
         for id in &parts.files {
-            let mut inode = self.tree.inodes[id].clone();
+            let mut inode = self.tree.inodes()[id].clone();
             for part in inode.file_mut().parts() {
                 whole.file_mut().push(part.handle, part.length);
                 if part.handle != ChunkHandle::HOLE {

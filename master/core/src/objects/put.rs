@@ -76,7 +76,7 @@ impl Metadata {
         self.meets(put.condition, Some(id), place.key)?;
         let attributes = self.attributes_after(Some(id), &put.attributes)?;
         self.may_describe(id, &attributes)?;
-        self.describe_anew(id, attributes, self.tree.tags.get(id), now);
+        self.describe_anew(id, attributes, self.tree.tags().get(id), now);
         Ok(id)
     }
 
@@ -258,7 +258,7 @@ impl Metadata {
     /// Checks the quotas for replacing an object's attributes. The refusal omits the usage, which the request
     /// may not be allowed to see.
     fn may_describe(&self, id: FileId, attributes: &Attributes) -> Answer<()> {
-        let known = self.tree.extras.get(&id).into_iter().flat_map(|extra| &extra.xattrs);
+        let known = self.tree.extras().get(&id).into_iter().flat_map(|extra| &extra.xattrs);
         let replaced: Attributes =
             known.filter(|(name, _)| name.starts_with(ATTRIBUTE_PREFIX)).cloned().collect();
         let [minus, plus] = [&replaced, attributes].map(|all| self.attribute_cost(bytes_of(all)));
@@ -299,11 +299,11 @@ impl Metadata {
 
     /// Gives an inode its first name, and the owner, group and access control lists of the directory.
     fn name_new(&mut self, id: FileId, (parent, name): (FileId, &[u8]), mode: u16, now: i64) {
-        let (mut inode, above) = (self.tree.inodes[&id].clone(), &self.tree.inodes[&parent]);
+        let (mut inode, above) = (self.tree.inodes()[&id].clone(), &self.tree.inodes()[&parent]);
         inode.mtime_ns = now;
         inode.set_mode(mode);
         let inode = inode.owned(Owner { uid: above.uid, gid: above.gid }, above);
-        self.tree.inodes.insert(id, inode);
+        self.tree.put_inode(id, inode);
         self.change_keys(parent, |state| state.tree.link(parent, name.to_vec(), id, now));
         self.inherit_acl(parent, id);
         self.tree.change(id, |inode| inode.set_origin(Origin::Put));
@@ -324,7 +324,7 @@ impl Metadata {
             require_at(is_name, Code::BadName, name)?;
             require_at(value.len() <= XATTR_VALUE_BYTES_MAX, Code::AttributesTooBig, name)?;
         }
-        let known = of.and_then(|id| self.tree.extras.get(&id)).into_iter().flat_map(|extra| &extra.xattrs);
+        let known = of.and_then(|id| self.tree.extras().get(&id)).into_iter().flat_map(|extra| &extra.xattrs);
         let others = known.filter(|(name, _)| !name.starts_with(ATTRIBUTE_PREFIX));
         let bytes: usize = others.chain(attributes).map(|(name, value)| name.len() + value.len()).sum();
         require(bytes <= XATTR_BYTES_MAX, Code::AttributesTooBig, format_args!("{bytes} bytes"))?;
@@ -333,7 +333,7 @@ impl Metadata {
 
     /// Replaces an object's content tag and its `user.s3.*` attributes.
     pub(super) fn describe(&mut self, id: FileId, attributes: Attributes, tag: Option<ContentTag>) {
-        self.tree.tags.set(id, tag);
+        self.tree.set_tag(id, tag);
         if attributes.is_empty() && !self.tree.has_xattrs(id) {
             return;
         }
@@ -348,7 +348,7 @@ impl Metadata {
     /// Replaces the tag and attributes of an existing object, and advances its version even if the clock
     /// stands still.
     fn describe_anew(&mut self, id: FileId, attributes: Attributes, tag: Option<ContentTag>, now: i64) {
-        self.tree.touch(id, now, now.max(self.tree.inodes[&id].ctime_ns.saturating_add(1)));
+        self.tree.touch(id, now, now.max(self.tree.inodes()[&id].ctime_ns.saturating_add(1)));
         if self.tree.is_directory(id) {
             self.tree.change(id, |inode| inode.set_origin(Origin::Key));
         }

@@ -59,8 +59,8 @@ impl Metadata {
 
     /// The label of the chunk's file. If only a snapshot still has the file, the label comes from there.
     pub(crate) fn label_of(&self, handle: ChunkHandle, chunk: &Chunk) -> &str {
-        let kept = || self.snapshots.get(&self.snapshots.kept_for(handle)?)?.tree.inodes.get(&chunk.file);
-        let inode = self.tree.inodes.get(&chunk.file).or_else(kept);
+        let kept = || self.snapshots.get(&self.snapshots.kept_for(handle)?)?.tree.inodes().get(&chunk.file);
+        let inode = self.tree.inodes().get(&chunk.file).or_else(kept);
         let policy = inode.and_then(|inode| self.file_policies.get(&inode.policy));
         policy.and_then(|policy| policy.label.as_deref()).unwrap_or("")
     }

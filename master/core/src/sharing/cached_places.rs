@@ -100,7 +100,7 @@ impl Places<'_> {
 
     /// Adds an inode's attributes under each of its directories except `named`, which is in the list already.
     fn attr_but(&mut self, inode: Option<FileId>, has_rights: bool, named: Option<FileId>) {
-        let Some(inode) = inode.filter(|inode| self.tree.inodes.contains_key(inode)) else { return };
+        let Some(inode) = inode.filter(|inode| self.tree.inodes().contains_key(inode)) else { return };
         let is_directory = self.tree.is_directory(inode);
         let kind = if is_directory && has_rights { PlaceKind::ChangedForPaths } else { PlaceKind::Changed };
         let homes = if is_directory { vec![inode] } else { self.tree.parents(inode) };
@@ -262,8 +262,8 @@ impl Metadata {
     pub fn cacheable(&self, path: &[u8]) -> Option<Found> {
         let Route { from, names } = Route::of(path).ok()?;
         let (name, inode) = match names[..] {
-            [] => (None, self.tree.inodes.contains_key(&from).then_some(from)),
-            [name] if name != SNAPSHOT_DIR && self.tree.inodes.contains_key(&from) => {
+            [] => (None, self.tree.inodes().contains_key(&from).then_some(from)),
+            [name] if name != SNAPSHOT_DIR && self.tree.inodes().contains_key(&from) => {
                 (Some((from, name.to_vec())), self.tree.child(from, name))
             }
             _ => return None,

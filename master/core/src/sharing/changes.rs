@@ -52,15 +52,12 @@ impl RecentChanges {
 impl Metadata {
     /// Remembers what a client has changed by an entry. Inodes from `next` on are new, so nobody has them in a cache.
     pub(crate) fn remember_changes(&mut self, by: Option<ClientId>, next: u64) {
-        let mut changed = std::mem::take(&mut self.tree.changed);
         if let Some(by) = by {
-            for (file, is_name) in changed.iter().copied().filter(|(file, _)| file.0 < next) {
+            for (file, is_name) in self.tree.changed().iter().copied().filter(|(file, _)| file.0 < next) {
                 self.recent_changes.push(Change { at_ns: self.clock_ns, by, file, is_name });
             }
         }
-        changed.clear();
-        // Reuse the allocation for the next entry.
-        self.tree.changed = changed;
+        self.tree.clear_changed();
     }
 
     /// Whether the last entry has changed any inode that had existed before.

@@ -164,7 +164,7 @@ impl Delegations {
         for (directory, holder) in directories {
             assert!(held.contains_key(&(*holder, *directory)), "{directory} is missing in `held`");
             assert!(
-                tree.inodes.contains_key(directory) && tree.is_directory(*directory),
+                tree.inodes().contains_key(directory) && tree.is_directory(*directory),
                 "{directory} is delegated, but no directory"
             );
         }
@@ -283,7 +283,7 @@ impl Metadata {
 
     fn delegate(&mut self, holder: ClientId, directory: FileId, has_room: bool) -> Answer<(Attr, Policy)> {
         let path = inode_path(directory);
-        let is_live = self.tree.inodes.contains_key(&directory) && self.tree.is_live(directory);
+        let is_live = self.tree.inodes().contains_key(&directory) && self.tree.is_live(directory);
         require(is_live, Code::NoSuchFileId, directory)?;
         require(self.tree.is_directory(directory), Code::NotADirectory, directory)?;
         let attr = self.attr(directory);

@@ -63,7 +63,7 @@ impl Metadata {
         mtime_ns: Option<i64>,
         now: i64,
     ) {
-        let Some(inode) = self.tree.inodes.get(&file).filter(|_| self.tree.file(file).is_some()) else {
+        let Some(inode) = self.tree.inodes().get(&file).filter(|_| self.tree.file(file).is_some()) else {
             return;
         };
         let (before, ctime_ns) = (inode.mtime_ns, inode.ctime_ns);
@@ -83,7 +83,7 @@ impl Metadata {
             && until_ns <= self.clock_ns
         {
             let mark = self.overwriting.remove(file).expect("both lists have the same files");
-            if let Some(inode) = self.tree.inodes.get(&file) {
+            if let Some(inode) = self.tree.inodes().get(&file) {
                 let (mtime_ns, ctime_ns) = (inode.mtime_ns, inode.ctime_ns);
                 let is_of_write = mark.mtime_ns == Some(mtime_ns);
                 self.tree.touch(file, mtime_ns + i64::from(is_of_write), ctime_ns + 1);
@@ -98,7 +98,7 @@ impl Metadata {
     pub(crate) fn on_overwritten(&mut self, handle: ChunkHandle) {
         let Some(file) = self.chunks.get(&handle).map(|chunk| chunk.file) else { return };
         // The file can be deleted, and a snapshot still have the chunk.
-        let Some(inode) = self.tree.inodes.get(&file) else { return };
+        let Some(inode) = self.tree.inodes().get(&file) else { return };
         let (before, ctime_ns) = (inode.mtime_ns, inode.ctime_ns);
         let mtime_ns = before.saturating_add(1);
         self.drop_description_of_put(file);

@@ -307,7 +307,7 @@ impl Metadata {
         for (number, snapshot) in self.snapshots.iter() {
             let root = snapshot.head.root;
             assert!(self.tree.path_of(root).is_some(), "the directory of a snapshot is gone");
-            for (id, inode) in snapshot.tree.inodes.iter().filter(|(id, _)| snapshot.holds_file(*id)) {
+            for (id, inode) in snapshot.tree.inodes().iter().filter(|(id, _)| snapshot.holds_file(*id)) {
                 let Body::File(file) = &inode.body else { continue };
                 for part in file.parts().iter().filter(|p| p.handle != ChunkHandle::HOLE) {
                     let handle = self.as_of(*number, part.handle);

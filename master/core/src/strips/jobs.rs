@@ -243,5 +243,5 @@ pub(crate) fn check(state: &Metadata) {
             }
         }
     }
-    assert!(state.erasure_policies.keys().all(|directory| state.tree.inodes.contains_key(directory)));
+    assert!(state.erasure_policies.keys().all(|directory| state.tree.inodes().contains_key(directory)));
 }

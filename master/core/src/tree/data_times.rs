@@ -26,14 +26,6 @@ impl DataTimes {
         DataTimes { seconds: Packed::new(), keeps_new_ones: false }
     }
 
-    pub fn keep_new_ones(&mut self, keeps: bool) {
-        self.keeps_new_ones = keeps;
-    }
-
-    pub fn put(&mut self, id: FileId, second: u32) {
-        self.seconds.insert(id, second);
-    }
-
     pub fn forget(&mut self, id: FileId) {
         // Removing copies a block that a snapshot shares, even if the file is not in it.
         if self.seconds.contains_key(&id) {
@@ -47,6 +39,14 @@ impl DataTimes {
 }
 
 impl Tree {
+    pub fn record_data_times(&mut self, is_on: bool) {
+        self.data_times.keeps_new_ones = is_on;
+    }
+
+    pub fn restore_data_times(&mut self, rows: Vec<(FileId, u32)>) {
+        self.data_times.seconds.extend(rows);
+    }
+
     /// Call this before the change time of an inode becomes `now` although its data stays.
     pub fn keep_data_time(&mut self, id: FileId, now: i64) {
         if self.data_times.keeps_new_ones
@@ -57,7 +57,7 @@ impl Tree {
             // Within the same second nothing is stored, so copying a file and setting its mode costs no
             // memory.
             if second < second_of(now) {
-                self.data_times.put(id, second);
+                self.data_times.seconds.insert(id, second);
             }
         }
     }

@@ -39,7 +39,7 @@ struct Nameless {
 impl Metadata {
     /// Answers `MasterRequest::Accounts` at this log time. `by` is the client if it is limited to a directory.
     pub fn accounts(&self, by: Option<&Limits>, after: FileId, limit: u32, now_ns: u64) -> AccountsPage {
-        let buckets = self.tree.uploads.after(NOWHERE).filter(|bucket| !self.is_in_uploads(*bucket));
+        let buckets = self.tree.uploads().after(NOWHERE).filter(|bucket| !self.is_in_uploads(*bucket));
         let parts =
             |bucket| self.uploads_in(bucket, usize::MAX).map(|(upload, _)| self.cost(upload).bytes).sum();
         let uploads = Below::new(self, buckets.map(|bucket| (bucket, parts(bucket))));
@@ -77,11 +77,11 @@ impl Metadata {
     /// Adds up all unnamed and deleted files, whether a quota applies or not.
     fn all_nameless(&self, now_ns: u64) -> Nameless {
         let reported_ns = now_ns.saturating_sub(ORPHAN_UNEXTENDED_FULL_MS * 1_000_000);
-        let is_top = |id: &FileId| self.tree.inodes.get(id).is_some_and(|inode| inode.parent == NOWHERE);
+        let is_top = |id: &FileId| self.tree.inodes().get(id).is_some_and(|inode| inode.parent == NOWHERE);
         let trashed = self.trash.files().filter(|id| is_top(id) && !self.unnamed.contains(*id));
         let mut all =
             Nameless { deleted: trashed.map(|id| self.cost(id).bytes).sum(), ..Nameless::default() };
-        for (id, (at_ns, why)) in self.unnamed.iter().filter(|(id, _)| self.tree.inodes.contains_key(id)) {
+        for (id, (at_ns, why)) in self.unnamed.iter().filter(|(id, _)| self.tree.inodes().contains_key(id)) {
             let bytes = self.cost(id).bytes;
             if matches!(why, UnnamedReason::Upload | UnnamedReason::Put) {
                 all.unfinished += bytes.max(self.ledger.booking(id).rest.totals().bytes);

@@ -136,7 +136,7 @@ impl Round<'_> {
     fn search(&mut self, entry: TrashKey, resumed: Option<Walk>) -> (bool, Option<Walk>) {
         let tree = &self.state.tree;
         self.steps_left = self.steps_left.saturating_sub(1);
-        if !tree.inodes.contains_key(&entry.1) || self.state.is_spare_name(entry) {
+        if !tree.inodes().contains_key(&entry.1) || self.state.is_spare_name(entry) {
             return (false, None);
         }
         if !tree.is_directory(entry.1) {
@@ -145,7 +145,7 @@ impl Round<'_> {
         let mut walk = resumed.unwrap_or_else(|| Walk { entry, directories: vec![(entry.1, vec![])] });
         let mut is_of_use = false;
         while let Some((directory, from)) = walk.directories.pop() {
-            let rest = tree.dentries.range((directory, Name::new(&from))..);
+            let rest = tree.dentries().range((directory, Name::new(&from))..);
             for ((_, name), child) in rest.take_while(|((at, _), _)| *at == directory) {
                 if self.steps_left == 0 {
                     walk.directories.push((directory, name.bytes().to_vec()));

@@ -98,7 +98,7 @@ impl Metadata {
         // The quota is usually that of the bucket, so that comes first.
         let [mut for_buckets, mut for_uploads, mut for_puts] = [SEARCHED_MAX; 3].map(Steps);
         let others =
-            self.tree.uploads.after(NOWHERE).take_while(|bucket| for_buckets.pay(&self.tree, *bucket, b""));
+            self.tree.uploads().after(NOWHERE).take_while(|bucket| for_buckets.pay(&self.tree, *bucket, b""));
         let others = others.filter(|bucket| *bucket != quota && self.tree.encloses(quota, *bucket));
         let buckets = std::iter::once(quota).chain(others).filter(|bucket| !self.is_in_uploads(*bucket));
         let uploads = buckets.flat_map(|bucket| {
@@ -140,7 +140,7 @@ impl Metadata {
     /// The file at a destination, if this quota counts it.
     fn replaced_file(&self, quota: FileId, Destination { directory, rest }: &Destination) -> Option<FileId> {
         let file = self.tree.child(*directory, rest).filter(|file| self.tree.file(*file).is_some())?;
-        let owner = self.tree.inodes[&file].parent;
+        let owner = self.tree.inodes()[&file].parent;
         // A part has its own credit, so a chain of uploads that replace each other's parts would cost nothing.
         (self.tree.encloses(quota, owner) && !self.is_in_uploads(owner)).then_some(file)
     }
@@ -151,7 +151,7 @@ impl Metadata {
             self.tree.child(bucket, UPLOADS.as_bytes()).into_iter().flat_map(|all| self.tree.entries(all));
         all.take(most).filter(|(id, _)| self.tree.is_directory(*id)).filter_map(|(id, _)| {
             let (_, key) =
-                self.tree.extras.get(&id)?.xattrs.iter().find(|(name, _)| name == UPLOAD_KEY_XATTR)?;
+                self.tree.extras().get(&id)?.xattrs.iter().find(|(name, _)| name == UPLOAD_KEY_XATTR)?;
             Some((id, &key[..]))
         })
     }
@@ -159,7 +159,7 @@ impl Metadata {
     /// Whether a directory is that of the uploads of a bucket, or lies in one.
     pub(crate) fn is_in_uploads(&self, directory: FileId) -> bool {
         self.tree.upwards(directory).zip(self.tree.above(directory)).any(|(child, parent)| {
-            self.tree.uploads.contains(parent) && self.tree.child(parent, UPLOADS.as_bytes()) == Some(child)
+            self.tree.uploads().contains(parent) && self.tree.child(parent, UPLOADS.as_bytes()) == Some(child)
         })
     }
 }

@@ -41,8 +41,8 @@ impl Metadata {
         if !self.counts_links() {
             return Ok(());
         }
-        let renamed = self.tree.changed.iter().filter(|(_, is_name)| *is_name).map(|(id, _)| *id);
-        let renamed: BTreeSet<FileId> = renamed.filter(|id| self.tree.inodes.contains_key(id)).collect();
+        let renamed = self.tree.changed().iter().filter(|(_, is_name)| *is_name).map(|(id, _)| *id);
+        let renamed: BTreeSet<FileId> = renamed.filter(|id| self.tree.inodes().contains_key(id)).collect();
         let has_crossed = |id: &FileId| {
             before.is_some_and(|before| before.quotas_over(*id) != self.quotas_over(*id))
                 && self.tree.is_directory(*id)
@@ -110,12 +110,15 @@ impl Metadata {
 
     /// Whether a file counts towards all of these quotas, which are those of its names.
     fn counts_for(&self, file: FileId, quotas: &BTreeSet<FileId>) -> bool {
-        self.tree.inodes.get(&file).is_some_and(|inode| self.quotas_over(inode.parent).len() >= quotas.len())
+        self.tree
+            .inodes()
+            .get(&file)
+            .is_some_and(|inode| self.quotas_over(inode.parent).len() >= quotas.len())
     }
 
     /// Lets a file count in the directory with the most quotas. It leaves no quota for which it counts already.
     fn choose_owner(&mut self, file: FileId) {
-        let owner = self.tree.inodes[&file].parent;
+        let owner = self.tree.inodes()[&file].parent;
         let (mut chosen, mut quotas) = (owner, self.quotas_over(owner));
         for directory in self.tree.parents(file) {
             let more = self.quotas_over(directory);
@@ -134,7 +137,7 @@ impl Metadata {
         let (mut files, mut searched) = (BTreeSet::new(), 0);
         while let Some(directory) = directories.pop() {
             for (id, _) in self.tree.entries(directory) {
-                let parents = self.tree.extras.get(&id).map_or(0, |extra| extra.names.len());
+                let parents = self.tree.extras().get(&id).map_or(0, |extra| extra.names.len());
                 let is_found = parents > 1 && files.insert(id);
                 searched += if is_found { parents } else { 1 };
                 if searched > SEARCHED_NAMES_MAX {

@@ -63,7 +63,7 @@ impl Metadata {
         // A deleted inode has no directories from which it could inherit a policy.
         let policy = match self.tree.file(id) {
             _ if self.tree.top_of(id) == ROOT => self.tree.policy_of(id),
-            Some(_) => self.file_policies[&self.tree.inodes[&id].policy].clone(),
+            Some(_) => self.file_policies[&self.tree.inodes()[&id].policy].clone(),
             None => self.tree.policy_of(ROOT),
         };
         let space = self.stores.space_for(self.stores.replicas_for(&policy), &policy);
@@ -91,7 +91,7 @@ impl Metadata {
             needed += if part.handle == ChunkHandle::HOLE { overlap(start, start + part.length) } else { 0 };
             start += part.length;
         }
-        let policy = &self.file_policies[&self.tree.inodes[&id].policy];
+        let policy = &self.file_policies[&self.tree.inodes()[&id].policy];
         let Space { total, free } = self.stores.space_for(self.stores.replicas_for(policy), policy);
         let about = format_args!("{id} needs {needed} bytes, and {free} are free");
         let fits = needed <= free || needed <= total && self.trash_may_have(needed - free);
@@ -101,7 +101,7 @@ impl Metadata {
 
     /// Whether the trash may hold at least this many bytes, which would be freed for a writer.
     fn trash_may_have(&self, bytes: u64) -> bool {
-        let deleted = self.trash.files().take(WEIGHED_MAX).filter(|id| self.tree.inodes.contains_key(id));
+        let deleted = self.trash.files().take(WEIGHED_MAX).filter(|id| self.tree.inodes().contains_key(id));
         self.trash_count() > WEIGHED_MAX as u64
             || deleted.map(|id| self.tree.weight(id).bytes).sum::<u128>() >= bytes.into()
     }

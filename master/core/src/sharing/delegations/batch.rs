@@ -66,7 +66,7 @@ impl Metadata {
             }
         };
         // A reserved file expires, and may be gone when it is given back.
-        let is_gone = |inode: &FileId| !self.tree.inodes.contains_key(inode);
+        let is_gone = |inode: &FileId| !self.tree.inodes().contains_key(inode);
         let mut there = inodes.into_iter().filter(|inode| !is_gone(inode));
         by.map_or(Ok(()), |by| there.try_for_each(|inode| self.limit_inode(by, inode)))
     }
@@ -117,7 +117,7 @@ impl Metadata {
             ChangeKind::Link { file, place } => {
                 let path = self.path_delegated_to(holder, place)?;
                 let is_there =
-                    self.tree.inodes.contains_key(file) && self.tree.parents(*file) == [place.directory];
+                    self.tree.inodes().contains_key(file) && self.tree.parents(*file) == [place.directory];
                 require(is_there, Code::Delegated, file)?;
                 self.link(&inode_path(*file), &path, now)?;
             }
@@ -148,7 +148,7 @@ impl Metadata {
 
     /// Refuses to change an inode of which other clients may see the attributes.
     fn must_hold_inode(&self, holder: ClientId, inode: FileId) -> Answer<()> {
-        require(self.tree.inodes.contains_key(&inode), Code::NoSuchFileId, inode)?;
+        require(self.tree.inodes().contains_key(&inode), Code::NoSuchFileId, inode)?;
         let directories = if self.tree.is_directory(inode) { vec![inode] } else { self.tree.parents(inode) };
         require(directories.iter().all(|at| self.delegated_to(*at) == Some(holder)), Code::Delegated, inode)
     }
@@ -172,13 +172,13 @@ impl Metadata {
             self.grow(handle, length - before)?;
         }
         let seals = self.rules.has(Feature::WideDelegations) && mode & NAME_SEALS != 0;
-        if seals && self.tree.inodes[&file].open && self.may_have_length(file, length) {
+        if seals && self.tree.inodes()[&file].open && self.may_have_length(file, length) {
             self.declare_length(file, length);
         }
-        let mut inode = self.tree.inodes[&file].clone();
+        let mut inode = self.tree.inodes()[&file].clone();
         debug_assert_eq!(inode.parent, NOWHERE);
         inode.set_mode((mode & 0o7777) as u16);
-        self.tree.inodes.insert(file, inode.owned(owner, &self.tree.inodes[&place.directory]));
+        self.tree.put_inode(file, inode.owned(owner, &self.tree.inodes()[&place.directory]));
         self.end_namelessness(file);
         self.tree.link(place.directory, place.name.clone(), file, now);
         Ok(())

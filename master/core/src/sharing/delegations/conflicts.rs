@@ -41,7 +41,7 @@ impl Metadata {
             }
             at = self.tree.child(at, name)?;
         }
-        let inode = self.tree.inodes.get(&at)?;
+        let inode = self.tree.inodes().get(&at)?;
         if !matches!(inode.body, crate::Body::Directory { .. }) {
             return self.tree.parents(at).into_iter().find_map(conflict);
         }
@@ -55,7 +55,7 @@ impl Metadata {
             // Without quotas, policies and snapshots, a move changes nothing for the holders below. Otherwise
             // they must be recalled, too.
             Use::Moves
-                if self.quotas.is_empty() && self.snapshots.is_empty() && self.tree.policies.is_empty() =>
+                if self.quotas.is_empty() && self.snapshots.is_empty() && self.tree.policies().is_empty() =>
             {
                 conflict(at)
             }

@@ -17,12 +17,12 @@ const ROOM: Totals = Totals { entries: 2 * UNSENT_CHANGES_MAX as u64, bytes: 2 *
 impl Metadata {
     /// The nearest directory with a quota, from this one upwards.
     pub(super) fn nearest_quota(&self, directory: FileId) -> Option<FileId> {
-        self.tree.inodes.get(&directory)?;
+        self.tree.inodes().get(&directory)?;
         self.tree.upwards(directory).find(|at| self.quotas.contains_key(at))
     }
 
     pub(super) fn has_room_for_holder(&self, directory: FileId) -> bool {
-        self.tree.inodes.contains_key(&directory)
+        self.tree.inodes().contains_key(&directory)
             && self.within_quotas(directory, Totals::NOTHING, ROOM, |_| false).is_ok()
     }
 
