@@ -18,7 +18,7 @@ use common::wire::client_master::{ChunkReport, Policy};
 use common::wire::strips::CodedConfig;
 use common::{ChunkHandle, Code, Epoch, FileId, Mutant, Refusal, ServerId, SessionId, StoreId};
 use holders::Holders;
-use placement::{PlacementRequest, Room, place_within};
+use placement::{PlacementHint, PlacementRequest, Room, place_within};
 use table::Coding;
 
 impl Metadata {
@@ -94,8 +94,7 @@ impl Metadata {
         &mut self,
         file: FileId,
         policy: &Policy,
-        near: &str,
-        salt: u64,
+        hint: PlacementHint,
         room: Room,
     ) -> Answer<ChunkHandle> {
         let want = policy.replication.expect("an effective policy is complete");
@@ -103,8 +102,8 @@ impl Metadata {
             replicas: want as usize,
             chunk_bytes: policy.chunk_bytes.expect("an effective policy is complete"),
             label: policy.label.as_deref().unwrap_or(""),
-            near,
-            salt,
+            near: hint.near,
+            salt: hint.salt,
         };
         let members = place_within(self, &wish, room);
         let about = format_args!("{} of {want} replicas could be placed", members.len());

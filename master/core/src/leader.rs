@@ -35,7 +35,7 @@ pub use problem_watch::ProblemWatch;
 pub use recalls::{HolderEnd, Recalls};
 pub use renewals::{Heartbeat, Renewed};
 pub use repairs::{NextRepair, QueuedChunk, RepairTimes, Repairs};
-pub use reports::{Judgement, ReplicaReport};
+pub use reports::{CorruptionReport, Judgement, ReplicaReport};
 pub use stops::Stops;
 pub use strip_requests::StripNews;
 pub use suspicions::{PROPOSAL_LIMIT, Suspicions};

@@ -240,7 +240,7 @@ impl Metadata {
             Command::StoreDown { store: id, session } => store(self.store_down(*id, *session)),
             Command::Usage { stores } => store(self.stores.set_usage(stores)),
             Command::Confirmed { store: id, session, removals } => {
-                store(self.removals.confirm(&self.stores, (*id, *session), removals))
+                store(self.removals.confirm(&self.stores, *id, *session, removals))
             }
             Command::Reconfigure { handle, epoch, remove, primary } => {
                 store(self.reconfigure(*handle, *epoch, remove, *primary))
@@ -270,7 +270,7 @@ impl Metadata {
                 store(strips::jobs::begin(self, *handle, *epoch, plan))
             }
             Command::Recoded { handle, epoch, store: id, report } => {
-                store(strips::jobs::on_report(self, (*handle, *epoch), *id, *report))
+                store(strips::jobs::on_report(self, *handle, *epoch, *id, *report))
             }
             Command::Overwritten { handle } => {
                 self.on_overwritten(*handle);
@@ -296,7 +296,7 @@ impl Metadata {
                 store(self.stores.record_label(self.rules, *id, label))
             }
             Command::StorePosition { store: id, session, position } => {
-                store(self.stores.record_position(self.rules, *id, (*session, *position)))
+                store(self.stores.record_position(self.rules, *id, *session, *position))
             }
             Command::EndLocks { holder } => {
                 self.locks.end(*holder);

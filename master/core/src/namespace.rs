@@ -13,16 +13,19 @@ pub(crate) mod sizes;
 pub(crate) mod trash;
 pub(crate) mod unnamed;
 
+use crate::chunks::placement::PlacementHint;
 use crate::requests::{UsedPath, describe_mutation};
 use crate::tree::inode::{Body, Inode, is_symlink_target};
 use crate::tree::totals::Totals;
 use crate::tree::{or_not_found, refuse, require_at, route};
 use crate::{Answer, Limits, LogCommand, Metadata, require, require_rules};
+use attributes::AttrChange;
 use common::limits::LINKS_MAX;
 use common::wire::client_master::{ExpectedKind, FileKind, MasterReply, Mutation, NameChange, Owner};
 use common::wire::objects::ObjectReply;
 use common::wire::path::{Route, entry_path};
 use common::{Code, Feature, FileId};
+use files::ModeAndOwner;
 use trash::Trashed;
 use unnamed::UnnamedReason;
 
@@ -74,7 +77,9 @@ impl Metadata {
         mutation: &Mutation,
         by: Option<&Limits>,
     ) -> Answer<MasterReply> {
-        let (now, sender) = (entry.wall_ns, entry.command.request().map(|request| request.client));
+        let now = entry.wall_ns;
+        let sender = entry.command.request().map(|request| request.client);
+        let hint = |near| PlacementHint { near, salt: entry.salt };
         match mutation {
             Mutation::Mkdir { path, parents, mode, owner } => {
                 let inode = Inode::directory(permissions(*mode), now);
@@ -82,24 +87,25 @@ impl Metadata {
             }
             Mutation::Create { path, mode, owner, exclusive, parents, chunk, near } => self.create(
                 path,
-                (permissions(*mode), *owner),
+                ModeAndOwner { mode: *mode, owner: *owner },
                 *exclusive,
                 *parents,
-                chunk.then_some((near.as_str(), entry.salt)),
+                chunk.then_some(hint(near)),
                 now,
             ),
             Mutation::CreateUnnamed { like, chunk, near } => {
-                self.begin_put(like, None, chunk.then_some((near.as_str(), entry.salt)), now)
+                self.begin_put(like, None, chunk.then_some(hint(near)), now)
             }
             Mutation::BeginPut { path, length, chunk, near } => {
                 require_rules(self.rules, Feature::Ledger, "it")?;
-                self.begin_put(path, Some(*length), chunk.then_some((near.as_str(), entry.salt)), now)
+                self.begin_put(path, Some(*length), chunk.then_some(hint(near)), now)
             }
             Mutation::Publish { file, path, length, mode, owner, mtime_ns, parents } => {
-                self.publish(*file, path, *length, (*mode, *owner), *mtime_ns, *parents, now)
+                let access = ModeAndOwner { mode: *mode, owner: *owner };
+                self.publish(*file, path, *length, access, *mtime_ns, *parents, now)
             }
             Mutation::AddChunk { file, index, declare, near } => {
-                self.add_chunk(*file, *index, *declare, near, entry.salt)
+                self.add_chunk(*file, *index, *declare, hint(near))
             }
             Mutation::AddHole { file, index, length } => self.add_hole(*file, *index, *length),
             Mutation::BeginClone { of, snapshot, file, at } => self.begin_clone(*of, *snapshot, *file, *at),
@@ -107,7 +113,8 @@ impl Metadata {
             Mutation::ReportLength { handle, length } => self.report_length(*handle, *length, now),
             Mutation::SetAttr { path, mode, atime, mtime, uid, gid } => {
                 let id = self.tree.resolve(path)?;
-                self.set_attr(id, (*mode, *uid, *gid), (*atime, *mtime), now);
+                let change = AttrChange { mode: *mode, uid: *uid, gid: *gid, atime: *atime, mtime: *mtime };
+                self.set_attr(id, change, now);
                 Ok(self.attr_and_chunk(self.attr(id)))
             }
             Mutation::Rename { from, to, replace } => {
@@ -122,7 +129,7 @@ impl Metadata {
             Mutation::Truncate { file, length } => self.truncate(*file, *length, now),
             Mutation::Extend { file, length } => self.extend(*file, *length, now),
             Mutation::Empty { file, only, chunk, near } => {
-                self.empty(*file, *only, chunk.then_some((near.as_str(), entry.salt)), now)
+                self.empty(*file, *only, chunk.then_some(hint(near)), now)
             }
             Mutation::Symlink { path, target, parents, owner } => {
                 self.symlink(path, target, *parents, *owner, now)
@@ -157,9 +164,7 @@ impl Metadata {
                 Ok(MasterReply::Done)
             }
             Mutation::Punch { file, chunks } => self.punch(*file, chunks, now),
-            Mutation::FillHole { file, offset, near } => {
-                self.fill_hole(*file, *offset, near, entry.salt, now)
-            }
+            Mutation::FillHole { file, offset, near } => self.fill_hole(*file, *offset, hint(near), now),
             Mutation::KeepOrphans { files } => {
                 self.keep_orphans(files);
                 Ok(MasterReply::Done)

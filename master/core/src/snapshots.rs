@@ -42,7 +42,8 @@ impl Metadata {
         let root = self.tree.directory_at(path)?;
         require_at(self.tree.is_live(root), Code::NotFound, path)?;
         let next_chunk = self.chunks.tables().next_chunk;
-        let head = SnapshotHead { root, name: name.to_vec(), taken_ns: now, next_chunk, kept: (0, 0) };
+        let name = name.to_vec();
+        let head = SnapshotHead { root, name, taken_ns: now, next_chunk, kept_chunks: 0, kept_bytes: 0 };
         let number = self.snapshots.add(Snapshot { head, tree: self.tree.clone() })?;
         Ok(MasterReply::Snapshots(vec![self.snapshot_info(number)]))
     }
@@ -96,9 +97,10 @@ impl Metadata {
     }
 
     fn snapshot_info(&self, number: u64) -> SnapshotInfo {
-        let SnapshotHead { root, name, taken_ns, kept, .. } = &self.snapshots[&number].head;
+        let SnapshotHead { root, name, taken_ns, kept_chunks, kept_bytes, .. } =
+            &self.snapshots[&number].head;
         let path = self.tree.path_of(*root).expect("a directory with snapshots stays");
-        let (chunks, bytes) = *kept;
+        let (chunks, bytes) = (*kept_chunks, *kept_bytes);
         SnapshotInfo { number, path, name: name.clone(), taken_ns: *taken_ns, chunks, bytes }
     }
 

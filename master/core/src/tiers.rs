@@ -135,7 +135,7 @@ impl Metadata {
         match chunk.code().zip(self.chunks.coding(handle)) {
             Some((code, coding)) => {
                 let stores = self.chunks.holders(&chunk).stores().to_vec();
-                self.chunks.put_coded(handle, chunk, (code, stores), Coding { replicas, ..coding });
+                self.chunks.put_coded(handle, chunk, code, stores, Coding { replicas, ..coding });
             }
             None if chunk.want != replicas => {
                 self.chunks.put(handle, Chunk { want: replicas, ..chunk });

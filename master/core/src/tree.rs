@@ -88,7 +88,7 @@ pub(crate) fn route(path: &[u8]) -> Answer<Route<'_>> {
 }
 
 /// The result of `Tree::path_from_top` as a whole path, if it begins at the root.
-fn from_root((top, path): (FileId, Vec<u8>)) -> Option<Vec<u8>> {
+fn from_root(top: FileId, path: Vec<u8>) -> Option<Vec<u8>> {
     (top == ROOT).then(|| if path.is_empty() { b"/".to_vec() } else { path })
 }
 
@@ -240,7 +240,7 @@ impl Tree {
 
     /// All names of a file, of which the caller knows one. Those in its owning directory come first. For a file
     /// with several names, this searches each directory that has one.
-    pub fn names_of(&self, id: FileId, (dir, name): (FileId, &[u8])) -> Vec<(FileId, Vec<u8>)> {
+    pub fn names_of(&self, id: FileId, dir: FileId, name: &[u8]) -> Vec<(FileId, Vec<u8>)> {
         let mut counts = self.extras.get(&id).map_or(vec![], |extra| extra.names.clone());
         if counts.is_empty() {
             return vec![(dir, name.to_vec())];
@@ -421,7 +421,8 @@ impl Tree {
     /// contain, it is `...` and the last names. For each name, this searches a whole directory, so it is for
     /// administrators only, not for the data path.
     pub fn path_of(&self, id: FileId) -> Option<Vec<u8>> {
-        self.path_from_top(id).and_then(from_root)
+        let (top, path) = self.path_from_top(id)?;
+        from_root(top, path)
     }
 
     /// The paths of these directories, omitting deleted ones. Each ancestor is scanned only once, however
@@ -441,8 +442,8 @@ impl Tree {
             names.extend(self.entries(*parent).filter(|(id, _)| children.contains(id)).take(children.len()));
         }
         directories.iter().filter_map(move |id| {
-            let path = self.path_by_names(*id, |_, child| names.get(&child).copied()).and_then(from_root)?;
-            Some((*id, path))
+            let (top, path) = self.path_by_names(*id, |_, child| names.get(&child).copied())?;
+            Some((*id, from_root(top, path)?))
         })
     }
 

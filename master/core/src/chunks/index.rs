@@ -81,14 +81,16 @@ impl ChunkIndex {
     }
 
     /// The last run of a set that begins at this handle or before it.
-    fn run_before(&self, (set, want): SetAndWant, handle: ChunkHandle) -> Option<RunKey> {
+    fn run_before(&self, of: SetAndWant, handle: ChunkHandle) -> Option<RunKey> {
+        let (set, want) = of;
         let run = self.runs.get_prev(&(set, want, handle.0)).map(|(key, _)| *key);
         run.filter(|run| (run.0, run.1) == (set, want))
     }
 
-    fn insert(&mut self, (set, want): SetAndWant, handle: ChunkHandle) {
+    fn insert(&mut self, of: SetAndWant, handle: ChunkHandle) {
+        let (set, want) = of;
         let first = first_base(handle);
-        let found = self.run_before((set, want), handle).filter(|run| run.2 >= first);
+        let found = self.run_before(of, handle).filter(|run| run.2 >= first);
         let key = found.unwrap_or((set, want, first));
         let run = Arc::make_mut(self.runs.entry(key).or_default());
         let offset = (handle.0 - key.2) as u32;
@@ -107,7 +109,7 @@ impl ChunkIndex {
         let begin = upper[0];
         let upper = upper.into_iter().map(|offset| offset - begin).collect();
         self.runs.insert((set, want, key.2 + u64::from(begin)), Arc::new(upper));
-        self.insert((set, want), handle);
+        self.insert(of, handle);
     }
 
     fn remove(&mut self, of: SetAndWant, handle: ChunkHandle) {

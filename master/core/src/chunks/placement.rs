@@ -15,6 +15,13 @@ const AVERAGE_SLACK_PERMILLE: u64 = 5;
 /// A store comes after others if it has recently got more than this many times the average of new chunks, and more than two.
 const RECENT_FACTOR_MAX: u64 = 4;
 
+/// The inputs to placement that come with a request: the client's rack, and a random number that breaks ties.
+#[derive(Clone, Copy)]
+pub(crate) struct PlacementHint<'a> {
+    pub near: &'a str,
+    pub salt: u64,
+}
+
 /// Requirements for the stores of a chunk.
 #[derive(Clone, Debug)]
 pub struct PlacementRequest<'a> {

@@ -78,7 +78,8 @@ impl Removals {
     pub(crate) fn confirm(
         &mut self,
         stores: &Stores,
-        (id, session): (StoreId, SessionId),
+        id: StoreId,
+        session: SessionId,
         removals: &[ReplicaRemoval],
     ) -> Answer<StoreReply> {
         let store = stores.get(&id).ok_or(Code::NoSuchStore)?;

@@ -160,7 +160,8 @@ impl Chunks {
     }
 
     /// The stores of all chunks with this index key.
-    pub fn holders_of(&self, (set, want): SetAndWant) -> Holders<'_> {
+    pub fn holders_of(&self, key: SetAndWant) -> Holders<'_> {
+        let (set, want) = key;
         match ErasureCode::from_number(want) {
             Some(code) => Holders::Strips { stores: &self.tables.strip_sets[&set], code },
             None => Holders::Replicas { stores: &self.tables.sets[&set], want: want.into() },
@@ -223,7 +224,8 @@ impl Chunks {
         &mut self,
         handle: ChunkHandle,
         chunk: Chunk,
-        (code, stores): (ErasureCode, Vec<StoreId>),
+        code: ErasureCode,
+        stores: Vec<StoreId>,
         coding: Coding,
     ) {
         assert_eq!(stores.len(), code.strips(), "{handle} needs a store for each strip");

@@ -30,6 +30,9 @@ const FILES_SINCE: u64 = 1 << 30;
 const SNAPSHOTS_SINCE: u64 = 1 << 10;
 const MEMBERS_SINCE: u32 = 1 << 16;
 
+/// A chunkserver and the public key of its certificate.
+type CertifiedServer = (ServerId, PublicKey);
+
 /// All copies of one chunk.
 #[derive(Clone, Debug, Default)]
 struct Copies {
@@ -103,7 +106,7 @@ fn one_of(members: &[StoreId], wished: StoreId) -> StoreId {
 pub struct Survey {
     /// The latest access list that each chunkserver has received.
     access: BTreeMap<Option<ServerId>, AccessList>,
-    stores: BTreeMap<StoreId, (Register, Option<(ServerId, PublicKey)>)>,
+    stores: BTreeMap<StoreId, (Register, Option<CertifiedServer>)>,
     chunks: BTreeMap<ChunkHandle, Copies>,
     accepts_outdated: bool,
     /// The latest generation of the masters that a store with strips has recorded.
@@ -119,7 +122,7 @@ impl Survey {
     }
 
     /// Adds a store, whose copies follow. `by` is its chunkserver, if that has a certificate.
-    pub fn store(&mut self, id: StoreId, register: Register, by: Option<(ServerId, PublicKey)>) {
+    pub fn store(&mut self, id: StoreId, register: Register, by: Option<CertifiedServer>) {
         self.stores.insert(id, (register, by));
     }
 

@@ -121,7 +121,8 @@ impl Readable {
         chunk.primary = *stores.iter().flatten().next().expect("enough strips are left");
         let stores =
             stores.into_iter().map(|store| store.unwrap_or_else(|| state.stores.nowhere(state.generation)));
-        let (stores, coding) = (stores.collect(), Coding { label, length, replicas: chunk.want });
-        state.chunks.put_coded(handle, chunk, (code, stores), coding);
+        let stores = stores.collect();
+        let coding = Coding { label, length, replicas: chunk.want };
+        state.chunks.put_coded(handle, chunk, code, stores, coding);
     }
 }

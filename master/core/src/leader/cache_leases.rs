@@ -136,7 +136,7 @@ impl CacheLeases {
             changes: BTreeMap::new(),
             changing: BTreeSet::new(),
             passing: BTreeSet::new(),
-            hot: HotDirectories::new(bounds.hot_drops, (bounds.hot, bounds.hot_max)),
+            hot: HotDirectories::new(bounds.hot_drops, bounds.hot, bounds.hot_max),
             slow: BTreeMap::new(),
             to_wake: BTreeSet::new(),
             hands_over: false,
@@ -322,7 +322,9 @@ impl CacheLeases {
     /// `begin`.
     pub fn answer(
         &mut self,
-        (arrived, now, acked): (Time, Time, Time),
+        arrived: Time,
+        now: Time,
+        acked: Time,
         state: &Metadata,
         poll: &CachePoll,
         is_last: bool,

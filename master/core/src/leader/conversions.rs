@@ -157,7 +157,8 @@ pub struct Conversions {
     untrimmed: BTreeSet<StoreId>,
     traffic: Traffic,
     /// The last chunk that was examined, and when.
-    searched: (ChunkHandle, Option<Time>),
+    last_searched: ChunkHandle,
+    searched_at: Option<Time>,
     /// Conversions pause while any chunk would not survive another loss, because its repair needs the disks.
     is_paused: bool,
     queue: BTreeSet<ChunkHandle>,
@@ -216,8 +217,7 @@ impl Conversions {
     /// Examines the next chunks, if that is due. `wall_ns` is the time by which files get their change times.
     pub fn search(&mut self, now: Time, wall_ns: i64, state: &Metadata) {
         self.stores.wall_ns = wall_ns;
-        let (after, last) = self.searched;
-        if last.is_some_and(|last| now.since(last) < self.limits.search_every) {
+        if self.searched_at.is_some_and(|last| now.since(last) < self.limits.search_every) {
             return;
         }
         let limit = if state.erasure_policies.is_empty() { 0 } else { SEARCHED_MAX };
@@ -225,10 +225,14 @@ impl Conversions {
             holders.want() > 1 && holders.live(|id| state.stores.is_up(id)) == 1
         };
         self.is_paused = limit > 0 && state.chunks.sets().any(is_at_risk);
-        let (mut policies, mut lacks, mut examined, mut stores) = (Policies::new(), BTreeMap::new(), 0, None);
-        for (handle, chunk) in state.chunks.after(after).take(limit) {
-            (self.searched.0, examined) = (handle, examined + 1);
-            let Some(goal) = self.goal((now, wall_ns), state, (handle, chunk), &mut policies) else {
+        let mut policies = Policies::new();
+        let mut lacks = BTreeMap::new();
+        let mut examined = 0;
+        let mut stores = None;
+        for (handle, chunk) in state.chunks.after(self.last_searched).take(limit) {
+            self.last_searched = handle;
+            examined += 1;
+            let Some(goal) = self.goal(now, wall_ns, state, handle, chunk, &mut policies) else {
                 continue;
             };
             let can_place = |code: Option<ErasureCode>| {
@@ -257,9 +261,9 @@ impl Conversions {
             let (chunks, bytes) = self.counting.entry(wait.unwrap_or_else(|wait| wait)).or_default();
             (*chunks, *bytes) = (*chunks + 1, *bytes + chunk.length);
         }
-        self.searched.1 = Some(now);
+        self.searched_at = Some(now);
         if examined < SEARCHED_MAX {
-            self.searched.0 = ChunkHandle::HOLE;
+            self.last_searched = ChunkHandle::HOLE;
             self.counted = Some(std::mem::take(&mut self.counting));
             // Keep failures for longer than the longest backoff.
             self.tried.retain(|_, tried| now.since(tried.at).0 < 2 * AGAIN_MAX.0);
@@ -274,9 +278,11 @@ impl Conversions {
     /// stored as it should be.
     fn goal(
         &self,
-        (now, wall_ns): (Time, i64),
+        now: Time,
+        wall_ns: i64,
         state: &Metadata,
-        (handle, chunk): (ChunkHandle, &Chunk),
+        handle: ChunkHandle,
+        chunk: &Chunk,
         policies: &mut Policies,
     ) -> Option<Result<Option<ErasureCode>, Wait>> {
         if chunk.code().is_none() && chunk.length < self.limits.bytes_min {
@@ -345,8 +351,7 @@ impl Conversions {
             let Some(chunk) = state.chunk(handle).filter(|_| !state.jobs.contains_key(&handle)) else {
                 continue;
             };
-            let Some(Ok(code)) = self.goal((now, wall_ns), state, (handle, chunk), &mut Policies::new())
-            else {
+            let Some(Ok(code)) = self.goal(now, wall_ns, state, handle, chunk, &mut Policies::new()) else {
                 continue;
             };
             let view = view.get_or_insert_with(|| self.view(state));

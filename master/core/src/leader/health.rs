@@ -115,7 +115,7 @@ impl Affected {
         let Affected { chunks, ms, files, has_strips, .. } = self;
         let strips = " A coded chunk counts as one replica more than the strips that it can still lose.";
         let remedy = remedy + if has_strips { strips } else { "" };
-        (chunks > 0).then(|| problem(code, Severity::Critical, (chunks, ms), files, remedy))
+        (chunks > 0).then(|| problem(code, Severity::Critical, chunks, ms, files, remedy))
     }
 }
 
@@ -132,7 +132,8 @@ struct FewServers {
 fn problem(
     code: &str,
     severity: Severity,
-    (count, ms): (u64, u64),
+    count: u64,
+    ms: u64,
     mut items: Vec<String>,
     remedy: impl Into<String>,
 ) -> Problem {
@@ -150,7 +151,7 @@ fn problem_of(
     let ms = items.iter().map(|(_, ms)| *ms).max()?;
     let count = items.len() as u64;
     let names = items.into_iter().map(|(name, _)| name).collect();
-    Some(problem(code, severity, (count, ms), names, remedy))
+    Some(problem(code, severity, count, ms, names, remedy))
 }
 
 /// The argument for a suggested command: the id if there is exactly one, otherwise the placeholder `or`.
@@ -523,18 +524,19 @@ impl HealthCheck<'_> {
         };
         let items = copies.iter().take(PROBLEM_ITEMS_MAX).map(name).collect();
         let remedy = "Cairn cannot replace these damaged copies. Start the servers that are down, or add one. Files with a single replica are damaged for good: restore them from a backup, and empty the trash with `cairn admin empty-trash`.";
-        let about = (copies.len() as u64, ages.into_iter().max()?);
-        Some(problem("CORRUPTION_STAYS", Severity::Critical, about, items, remedy))
+        let ms = ages.into_iter().max()?;
+        Some(problem("CORRUPTION_STAYS", Severity::Critical, copies.len() as u64, ms, items, remedy))
     }
 
     /// Replicas that match their checksums, but not each other. Only an audit can tell which of them is wrong.
     fn different_replicas(&self, view: &LeaderView) -> Option<Problem> {
         let chunks = &view.different_replicas;
-        let about = (chunks.len() as u64, *chunks.values().max()?);
+        let count = chunks.len() as u64;
+        let ms = *chunks.values().max()?;
         let files: BTreeSet<String> =
             chunks.keys().take(PROBLEM_ITEMS_MAX).map(|handle| self.name_of_file(*handle)).collect();
         let remedy = "Replicas of these files have different data, so they are not coded, and a read may return either. Run `cairn admin audit PATH` for each; with `--repair` it replaces a replica that the majority disagrees with.";
-        Some(problem("REPLICAS_DIFFER", Severity::Critical, about, files.into_iter().collect(), remedy))
+        Some(problem("REPLICAS_DIFFER", Severity::Critical, count, ms, files.into_iter().collect(), remedy))
     }
 
     /// Stores that are down or slow, except those that an administrator expects to be: in maintenance,
@@ -645,12 +647,12 @@ impl HealthCheck<'_> {
     fn few_racks(&self, view: &LeaderView) -> Option<Problem> {
         let racks = self.too_few_racks()?;
         let (_, wanted) = self.main_policy();
-        let about = (racks.len() as u64, view.few_racks_ms.unwrap_or(0));
+        let count = racks.len() as u64;
         let racks = racks.into_iter().map(String::from).collect();
         let remedy = format!(
             "Files want {wanted} replicas, so replicas share racks, and one failure can hit several. Add a server in another rack, or correct `rack` in the configurations."
         );
-        Some(problem("RACKS_FEW", Severity::Warning, about, racks, remedy))
+        Some(problem("RACKS_FEW", Severity::Warning, count, view.few_racks_ms.unwrap_or(0), racks, remedy))
     }
 }
 
@@ -739,7 +741,7 @@ fn few_servers(few: FewServers, view: &LeaderView) -> Option<Problem> {
     let remedy = format!(
         "No new chunk can be placed: that takes {needed} {servers}{racks}, up and not drained. Start or add servers{or_change}."
     );
-    Some(problem("SERVERS_FEW", Severity::Critical, (1, ms), vec![found], remedy))
+    Some(problem("SERVERS_FEW", Severity::Critical, 1, ms, vec![found], remedy))
 }
 
 fn space_problem(space: &Space, is_full: bool, view: &LeaderView) -> Option<Problem> {
@@ -760,5 +762,5 @@ fn space_problem(space: &Space, is_full: bool, view: &LeaderView) -> Option<Prob
     let remedy = format!(
         "{cost}Add a server or a disk, delete files or snapshots, or empty the trash: `cairn admin empty-trash`."
     );
-    Some(problem(code, severity, (1, view.low_space_ms.unwrap_or(0)), vec![free], remedy))
+    Some(problem(code, severity, 1, view.low_space_ms.unwrap_or(0), vec![free], remedy))
 }

@@ -14,7 +14,8 @@ const DIRECTORIES_MAX: usize = 4096;
 pub(super) struct HotDirectories {
     drops_max: u32,
     /// The shortest and the longest time for which a directory is hot.
-    lengths: (Span, Span),
+    shortest: Span,
+    longest: Span,
     directories: BTreeMap<FileId, Heat>,
 }
 
@@ -32,8 +33,8 @@ struct Heat {
 }
 
 impl HotDirectories {
-    pub fn new(drops_max: u32, lengths: (Span, Span)) -> HotDirectories {
-        HotDirectories { drops_max, lengths, directories: BTreeMap::new() }
+    pub fn new(drops_max: u32, shortest: Span, longest: Span) -> HotDirectories {
+        HotDirectories { drops_max, shortest, longest, directories: BTreeMap::new() }
     }
 
     pub fn is_hot(&self, directory: FileId, now: Time) -> bool {
@@ -52,8 +53,7 @@ impl HotDirectories {
         heat.drops = heat.drops.saturating_add(drops);
         if heat.drops >= self.drops_max && heat.until <= now {
             let is_again = heat.length > Span::default() && now.since(heat.until) < heat.length;
-            let (shortest, longest) = self.lengths;
-            heat.length = if is_again { Span(heat.length.0 * 2).min(longest) } else { shortest };
+            heat.length = if is_again { Span(heat.length.0 * 2).min(self.longest) } else { self.shortest };
             heat.until = now + heat.length;
         }
     }

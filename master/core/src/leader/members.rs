@@ -48,9 +48,9 @@ impl OwnAddress {
 /// the id of each other master, whether it votes, and the version that it knows, if it answers. The result is
 /// `None` while a voting master does not answer. One that does not vote is not waited for: it may never have
 /// been started.
-pub fn rules_of_all(own: (u64, u16), others: &[(u64, bool, Option<u16>)]) -> (Option<u16>, u64) {
+pub fn rules_of_all(own_id: u64, own_rules: u16, others: &[(u64, bool, Option<u16>)]) -> (Option<u16>, u64) {
     let count = others.iter().filter(|(_, votes, known)| *votes || known.is_some());
-    let known = count.map(|(id, _, known)| (*known, *id)).chain([(Some(own.1), own.0)]);
+    let known = count.map(|(id, _, known)| (*known, *id)).chain([(Some(own_rules), own_id)]);
     known.min().expect("this master is among them")
 }
 
@@ -270,20 +270,20 @@ mod tests {
 
     #[test]
     fn rules_wait_for_voters_and_for_those_that_answer() {
-        assert_eq!(rules_of_all((1, 3), &[]), (Some(3), 1));
-        assert_eq!(rules_of_all((1, 3), &[(2, true, Some(2)), (3, true, Some(3))]), (Some(2), 2));
+        assert_eq!(rules_of_all(1, 3, &[]), (Some(3), 1));
+        assert_eq!(rules_of_all(1, 3, &[(2, true, Some(2)), (3, true, Some(3))]), (Some(2), 2));
         assert_eq!(
-            rules_of_all((1, 3), &[(2, true, None), (3, true, Some(3))]),
+            rules_of_all(1, 3, &[(2, true, None), (3, true, Some(3))]),
             (None, 2),
             "a voter may come back"
         );
         assert_eq!(
-            rules_of_all((1, 3), &[(2, true, Some(3)), (9, false, None)]),
+            rules_of_all(1, 3, &[(2, true, Some(3)), (9, false, None)]),
             (Some(3), 1),
             "a master without a vote may never have been started"
         );
         assert_eq!(
-            rules_of_all((1, 3), &[(2, true, Some(3)), (9, false, Some(0))]),
+            rules_of_all(1, 3, &[(2, true, Some(3)), (9, false, Some(0))]),
             (Some(0), 9),
             "it answers, so it counts"
         );

@@ -157,7 +157,8 @@ impl ProblemWatch {
 
 /// The event for the end of a problem. A new leader that never saw the problem only says so, and does not
 /// claim that it is over.
-fn ended((code, object): &ProblemKey, was_seen: bool) -> Note {
+fn ended(key: &ProblemKey, was_seen: bool) -> Note {
+    let (code, object) = key;
     let of = if object.is_empty() { String::new() } else { format!(" for {object}") };
     let text = match (code.as_str(), was_seen) {
         (REPLICAS_MISSING, _) => "all chunks have their live replicas again".into(),

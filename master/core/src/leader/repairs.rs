@@ -247,7 +247,7 @@ impl Repairs {
         self.found_nothing = found.is_empty().then_some(now);
         let mut is_full = false;
         for (flaw, handle) in found {
-            self.note(now, (flaw, handle));
+            self.note(now, flaw, handle);
             if state.repair(handle).is_none() && !self.later.contains_key(&handle) {
                 is_full |= !self.enqueue((flaw, handle));
             }
@@ -258,7 +258,7 @@ impl Repairs {
     }
 
     /// Adds a chunk to the list for administrators. Most of the list's capacity is reserved for urgent flaws.
-    fn note(&mut self, now: Time, (flaw, handle): QueuedChunk) {
+    fn note(&mut self, now: Time, flaw: Flaw, handle: ChunkHandle) {
         if let Some(waiting) = self.flawed.get_mut(&handle) {
             waiting.flaw = flaw;
         } else if self.flawed.len() < if flaw.can_wait() { FOUND_MAX } else { QUEUE_MAX } {
@@ -397,7 +397,7 @@ impl Repairs {
         match command {
             Ok(command) => {
                 self.round.proposes -= 1;
-                self.note(now, (flaw, handle));
+                self.note(now, flaw, handle);
                 return NextRepair::Propose((flaw, handle), command);
             }
             Err(reason) if urgent.is_some() => {
@@ -405,7 +405,7 @@ impl Repairs {
                 self.wait(handle, now + pause, reason.text());
             }
             Err(reason) if flaw == Flaw::WrongLabel && !reason.is_brief() => {
-                self.note(now, (flaw, handle));
+                self.note(now, flaw, handle);
                 self.wait(handle, now, reason.text());
             }
             Err(Reason::Begun | Reason::Busy) => {}

@@ -23,6 +23,16 @@ pub struct ReplicaReport {
     pub what: FailureReport,
 }
 
+/// A report that a store's replica or strip is corrupt.
+#[derive(Clone, Copy, Debug)]
+pub struct CorruptionReport {
+    pub store: StoreId,
+    pub handle: ChunkHandle,
+    pub epoch: Epoch,
+    /// Whether the report comes from the store itself, and not from an audit.
+    pub by_itself: bool,
+}
+
 /// The leader's reaction to a report.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Judgement {
@@ -65,7 +75,7 @@ impl Leadership {
         };
         let leases = &self.leases;
         let liveness = |store| leases.liveness(now, state, store);
-        let verdict = self.suspicions.judge((now, state), report, &config.members, liveness);
+        let verdict = self.suspicions.judge(now, state, report, &config.members, liveness);
         let decision = match verdict.remove {
             remove if remove.is_empty() => {
                 Err(Refusal::new(Code::Busy, "the suspected store has a valid lease; try again"))
@@ -116,12 +126,12 @@ impl Leadership {
     /// The replica stays for now.
     pub fn on_corruption(
         &mut self,
-        (now, state): (Time, &Metadata),
-        (store, handle): (StoreId, ChunkHandle),
-        epoch: Epoch,
-        by_itself: bool,
+        now: Time,
+        state: &Metadata,
+        report: CorruptionReport,
         corrupt: &BTreeSet<StoreId>,
     ) -> Answer<Decision> {
+        let CorruptionReport { store, handle, epoch, by_itself } = report;
         if handle.is_strip() {
             return self.on_damaged_strip(state, store, handle);
         }

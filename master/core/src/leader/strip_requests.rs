@@ -67,10 +67,14 @@ impl Leadership {
         let FailedJobs { news, paused, damaged } = &mut self.failed_jobs;
         paused.retain(|_, until| now < *until);
         damaged.retain(|_, until| now < *until);
-        let damaged = damaged.keys().copied().collect();
-        let (failures, paused) = (std::mem::take(news), paused.keys().copied().collect());
-        let (able, untrimmed) = (self.leases.know_strips(state), self.leases.keep_truncated_data(state));
-        StripNews { able, untrimmed, failures, paused, damaged, awaited: self.awaited.take() }
+        StripNews {
+            able: self.leases.know_strips(state),
+            untrimmed: self.leases.keep_truncated_data(state),
+            failures: std::mem::take(news),
+            paused: paused.keys().copied().collect(),
+            damaged: damaged.keys().copied().collect(),
+            awaited: self.awaited.take(),
+        }
     }
 
     /// A store reports how its part in a job has ended.
@@ -79,9 +83,11 @@ impl Leadership {
     /// The chunk does not exist.
     pub fn on_job_report(
         &mut self,
-        (now, state): (Time, &Metadata),
+        now: Time,
+        state: &Metadata,
         store: StoreId,
-        (handle, epoch): (ChunkHandle, Epoch),
+        handle: ChunkHandle,
+        epoch: Epoch,
         report: JobReport,
     ) -> Answer<Decision> {
         let is_awaited = jobs::awaits(state, handle, epoch, store, report);

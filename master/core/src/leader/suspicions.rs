@@ -22,7 +22,8 @@ impl Suspicions {
     /// only those that have to be marked in the log.
     pub(super) fn judge(
         &mut self,
-        (now, state): (Time, &Metadata),
+        now: Time,
+        state: &Metadata,
         report: &ReplicaReport,
         members: &[StoreId],
         liveness: impl Fn(StoreId) -> StoreLiveness,
@@ -45,8 +46,10 @@ impl Suspicions {
     /// The store does not have this lease.
     pub fn on_slow_disk(
         &mut self,
-        (now, state): (Time, &Metadata),
-        (store, session): (StoreId, SessionId),
+        now: Time,
+        state: &Metadata,
+        store: StoreId,
+        session: SessionId,
         late: Span,
     ) -> Answer<bool> {
         require(state.stores.session_of(store) == Some(session), Code::NotInSession, store)?;

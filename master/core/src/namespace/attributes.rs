@@ -7,14 +7,19 @@ use common::limits::{NAME_BYTES_MAX, XATTR_BYTES_MAX};
 use common::wire::client_master::{MasterReply, Policy, SetTime};
 use common::{Code, Feature, FileId, Refusal};
 
+/// New attributes for an inode. `None` keeps the current value.
+#[derive(Clone, Copy)]
+pub(crate) struct AttrChange {
+    pub mode: Option<u32>,
+    pub uid: Option<u32>,
+    pub gid: Option<u32>,
+    pub atime: SetTime,
+    pub mtime: SetTime,
+}
+
 impl Metadata {
-    pub(crate) fn set_attr(
-        &mut self,
-        id: FileId,
-        (mode, uid, gid): (Option<u32>, Option<u32>, Option<u32>),
-        (atime, mtime): (SetTime, SetTime),
-        now: i64,
-    ) {
+    pub(crate) fn set_attr(&mut self, id: FileId, change: AttrChange, now: i64) {
+        let AttrChange { mode, uid, gid, atime, mtime } = change;
         self.tree.keep_data_time(id, now);
         self.tree.change(id, |inode| {
             inode.set_mode(mode.map_or(inode.mode(), |mode| (mode & 0o7777) as u16));

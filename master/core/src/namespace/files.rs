@@ -1,6 +1,7 @@
 //! Files: how they are created, and get their chunks and length.
 
-use crate::chunks::placement::Room;
+use super::permissions;
+use crate::chunks::placement::{PlacementHint, Room};
 use crate::namespace::quota::admission::Demand;
 use crate::namespace::quota::credit::Destination;
 use crate::namespace::unnamed::UnnamedReason;
@@ -12,6 +13,13 @@ use common::limits::CHUNK_BYTES_MAX;
 use common::wire::client_master::{KEEP_ATTRIBUTES, MasterReply, Owner, Policy, WriteReport};
 use common::{ChunkHandle, ClientId, Code, Feature, FileId, Refusal};
 
+/// The mode and owner that a request gives a file. `mode` can contain flags besides the permission bits.
+#[derive(Clone, Copy)]
+pub(crate) struct ModeAndOwner {
+    pub mode: u32,
+    pub owner: Owner,
+}
+
 fn require_sealed(is_sealed: bool) -> Answer<()> {
     require(is_sealed, Code::WrongChunkIndex, "the last chunk is not sealed")
 }
@@ -20,10 +28,10 @@ impl Metadata {
     pub(crate) fn create(
         &mut self,
         path: &[u8],
-        (mode, owner): (u16, Owner),
+        ModeAndOwner { mode, owner }: ModeAndOwner,
         exclusive: bool,
         parents: bool,
-        chunk: Option<(&str, u64)>,
+        chunk: Option<PlacementHint>,
         now: i64,
     ) -> Answer<MasterReply> {
         let (parent, name) = self.parent_of(path, parents, now)?;
@@ -34,7 +42,7 @@ impl Metadata {
             None => {
                 let more = if chunk.is_some() { Totals::FILE } else { Totals::of_entries(1) };
                 self.within_quotas(parent, Totals::NOTHING, more, |_| false)?;
-                let inode = Inode::file(mode, now, 0).owned(owner, &self.tree.inodes()[&parent]);
+                let inode = Inode::file(permissions(mode), now, 0).owned(owner, &self.tree.inodes()[&parent]);
                 let id = self.new_file_with_chunk(inode, self.tree.policy_of(parent), chunk)?;
                 self.tree.link(parent, name, id, now);
                 self.inherit_acl(parent, id);
@@ -51,7 +59,7 @@ impl Metadata {
         &mut self,
         path: &[u8],
         announced: Option<u64>,
-        chunk: Option<(&str, u64)>,
+        chunk: Option<PlacementHint>,
         now: i64,
     ) -> Answer<MasterReply> {
         let (policy, route) = (self.tree.policy_at(path)?, route(path)?);
@@ -65,15 +73,9 @@ impl Metadata {
     }
 
     /// Creates a file with the policy of a directory, for a name that is not known yet.
-    pub(crate) fn reserve_file(
-        &mut self,
-        like: &[u8],
-        near: &str,
-        salt: u64,
-        now: i64,
-    ) -> Answer<MasterReply> {
+    pub(crate) fn reserve_file(&mut self, like: &[u8], hint: PlacementHint, now: i64) -> Answer<MasterReply> {
         let policy = self.tree.policy_at(like)?;
-        let id = self.new_file_with_chunk(Inode::file(0o600, now, 0), policy, Some((near, salt)))?;
+        let id = self.new_file_with_chunk(Inode::file(0o600, now, 0), policy, Some(hint))?;
         self.unnamed.put(id, self.clock_ns, UnnamedReason::Upload);
         self.opened(id)
     }
@@ -84,7 +86,7 @@ impl Metadata {
         &mut self,
         mut inode: Inode,
         policy: Policy,
-        chunk: Option<(&str, u64)>,
+        chunk: Option<PlacementHint>,
     ) -> Answer<FileId> {
         let policies = self.file_policies.len();
         inode.policy = self.file_policies.intern(policy);
@@ -99,13 +101,14 @@ impl Metadata {
     }
 
     /// Gives a file its first chunk if one is wanted and it has none.
-    fn first_chunk(&mut self, id: FileId, chunk: Option<(&str, u64)>) -> Answer<()> {
+    fn first_chunk(&mut self, id: FileId, chunk: Option<PlacementHint>) -> Answer<()> {
         let Some(chunk) = chunk else { return Ok(()) };
         let Body::File(file) = &self.tree.inodes()[&id].body else { return Err(Code::BadArgument.into()) };
         if !file.parts().is_empty() {
             return Ok(());
         }
-        let handle = self.next_chunk_of(id, (Totals::NOTHING, Totals::CHUNK), chunk, Room::Ordinary)?;
+        let demand = Demand::new(Totals::NOTHING, Totals::CHUNK);
+        let handle = self.next_chunk_of(id, demand, chunk, Room::Ordinary)?;
         self.push_part(id, handle, 0);
         Ok(())
     }
@@ -114,13 +117,13 @@ impl Metadata {
     pub(super) fn next_chunk_of(
         &mut self,
         id: FileId,
-        (minus, plus): (Totals, Totals),
-        (near, salt): (&str, u64),
+        demand: Demand,
+        hint: PlacementHint,
         room: Room,
     ) -> Answer<ChunkHandle> {
         let policy = self.file_policies[&self.tree.inodes()[&id].policy].clone();
-        self.may_change(id, Demand::new(minus, plus))?;
-        self.new_chunk(id, &policy, near, salt, room)
+        self.may_change(id, demand)?;
+        self.new_chunk(id, &policy, hint, room)
     }
 
     pub(crate) fn push_part(&mut self, id: FileId, handle: ChunkHandle, length: u64) {
@@ -145,7 +148,7 @@ impl Metadata {
         file: FileId,
         path: &[u8],
         length: u64,
-        (mode, owner): (u32, Owner),
+        ModeAndOwner { mode, owner }: ModeAndOwner,
         mtime_ns: i64,
         parents: bool,
         now: i64,
@@ -166,11 +169,11 @@ impl Metadata {
         self.declare_length(file, length);
         let mut inode = self.tree.inodes()[&file].clone();
         inode.mtime_ns = mtime_ns;
-        inode.set_mode((mode & 0o7777) as u16);
+        inode.set_mode(permissions(mode));
         self.tree.put_inode(file, inode.owned(owner, &self.tree.inodes()[&parent]));
         let mut names = vec![(parent, name.clone())];
         if let Some(old) = rewritten {
-            names = self.tree.names_of(old, (parent, &name));
+            names = self.tree.names_of(old, parent, &name);
             self.take_attributes(file, old, owner);
             for (dir, other) in names.iter().filter(|(dir, other)| (*dir, other) != (parent, &name)) {
                 self.tree.unlink(*dir, other, now);
@@ -235,8 +238,7 @@ impl Metadata {
         id: FileId,
         index: u32,
         declare: Option<u64>,
-        near: &str,
-        salt: u64,
+        hint: PlacementHint,
     ) -> Answer<MasterReply> {
         let file = self.tree.file(id).ok_or(Code::NoSuchFileId)?;
         let count = file.parts().len();
@@ -261,7 +263,7 @@ impl Metadata {
                 _ => require_sealed(chunk.sealed)?,
             }
         }
-        let handle = self.next_chunk_of(id, (minus, plus), (near, salt), Room::Ordinary)?;
+        let handle = self.next_chunk_of(id, Demand::new(minus, plus), hint, Room::Ordinary)?;
         if let Some((last, length)) = declared {
             self.set_length(last, length, true);
         }
@@ -406,7 +408,7 @@ impl Metadata {
         &mut self,
         id: FileId,
         last: Option<ChunkHandle>,
-        chunk: Option<(&str, u64)>,
+        chunk: Option<PlacementHint>,
         now: i64,
     ) -> Answer<MasterReply> {
         let file = self.tree.file(id).ok_or(Code::NoSuchFileId)?;
@@ -419,13 +421,13 @@ impl Metadata {
         let length = file.length();
         let last = last.filter(|handle| *handle != ChunkHandle::HOLE);
         require_sealed(last.is_none_or(|handle| self.chunks[&handle].sealed || !self.is_needed(handle)))?;
-        let totals = (Totals::of_bytes(length), Totals::CHUNK);
+        let demand = Demand::new(Totals::of_bytes(length), Totals::CHUNK);
         // Replacing a file's contents frees at least one chunk, so the new chunk may use the stores' reserve.
         let may_use_reserve = self.rules.has(Feature::EmptyUsesReserve)
             && has.iter().any(|handle| *handle != ChunkHandle::HOLE);
-        let add = |chunk| match self.next_chunk_of(id, totals, chunk, Room::Ordinary) {
+        let add = |chunk| match self.next_chunk_of(id, demand, chunk, Room::Ordinary) {
             Err(refusal) if refusal.code == Code::NoServers && may_use_reserve => {
-                self.next_chunk_of(id, totals, chunk, Room::Reserve)
+                self.next_chunk_of(id, demand, chunk, Room::Reserve)
             }
             added => added,
         };

@@ -3,7 +3,8 @@
 //! replicas would have to free it as of the same moment, which needs an operation of its own in the data
 //! path. With smaller chunks, punching frees more.
 
-use crate::chunks::placement::Room;
+use crate::chunks::placement::{PlacementHint, Room};
+use crate::namespace::quota::admission::Demand;
 use crate::tree::inode::FilePart;
 use crate::tree::totals::Totals;
 use crate::{Answer, Metadata, require};
@@ -29,8 +30,7 @@ impl Metadata {
         &mut self,
         id: FileId,
         offset: u64,
-        near: &str,
-        salt: u64,
+        hint: PlacementHint,
         now: i64,
     ) -> Answer<MasterReply> {
         let file = self.tree.file(id).ok_or(Code::NoSuchFileId)?;
@@ -39,7 +39,7 @@ impl Metadata {
             start += part.length;
             offset < start
         });
-        let Some(index) = index else { return self.add_chunk_behind_hole(id, offset, near, salt, now) };
+        let Some(index) = index else { return self.add_chunk_behind_hole(id, offset, hint, now) };
         let hole = file.parts()[index];
         start -= hole.length;
         if hole.handle != ChunkHandle::HOLE {
@@ -49,7 +49,7 @@ impl Metadata {
         let whole = policy.chunk_bytes.unwrap_or(CHUNK_BYTES_MAX);
         let from = (offset / whole * whole).max(start);
         let to = (offset / whole * whole + whole).min(start + hole.length);
-        let handle = self.new_chunk(id, &policy, near, salt, Room::Ordinary)?;
+        let handle = self.new_chunk(id, &policy, hint, Room::Ordinary)?;
         let mut inode = self.tree.inodes()[&id].clone();
         inode.file_mut().fill(index, handle, from - start, to - from);
         self.tree.put_inode(id, inode);
@@ -66,8 +66,7 @@ impl Metadata {
         &mut self,
         id: FileId,
         offset: u64,
-        near: &str,
-        salt: u64,
+        hint: PlacementHint,
         now: i64,
     ) -> Answer<MasterReply> {
         let file = self.tree.file(id).ok_or(Code::NoSuchFileId)?;
@@ -76,8 +75,8 @@ impl Metadata {
         let is_possible = gap > 0 && offset < i64::MAX as u64 && !self.tree.inodes()[&id].open;
         let about = "the offset lies beyond the end of the file";
         require(is_possible && self.rules.has(Feature::FillsBeyondEnd), Code::BeyondEnd, about)?;
-        let totals = (Totals::NOTHING, Totals::of_bytes(gap + 1));
-        let handle = self.next_chunk_of(id, totals, (near, salt), Room::Ordinary)?;
+        let demand = Demand::new(Totals::NOTHING, Totals::of_bytes(gap + 1));
+        let handle = self.next_chunk_of(id, demand, hint, Room::Ordinary)?;
         self.push_part(id, ChunkHandle::HOLE, gap);
         self.push_part(id, handle, 0);
         self.tree.touch(id, now, now);

@@ -51,7 +51,7 @@ impl Trashed {
 pub(crate) struct Trash {
     /// Ordered by the log time of the deletion. Time 0 marks an inode that is to be purged, and cannot be
     /// restored.
-    entries: OrdMap<(u64, FileId), Trashed>,
+    entries: OrdMap<TrashKey, Trashed>,
     by_file: OrdMap<(FileId, u64), ()>,
     /// The nearest directory that had a quota, for the entries that were deleted below one.
     quotas: OrdMap<TrashKey, FileId>,
@@ -63,7 +63,7 @@ pub(crate) struct Trash {
 }
 
 impl Trash {
-    pub fn entries(&self) -> &OrdMap<(u64, FileId), Trashed> {
+    pub fn entries(&self) -> &OrdMap<TrashKey, Trashed> {
         &self.entries
     }
 
@@ -75,13 +75,13 @@ impl Trash {
         self.emptied_ns = self.emptied_ns.max(ns);
     }
 
-    pub fn put(&mut self, key: (u64, FileId), trashed: Trashed) {
+    pub fn put(&mut self, key: TrashKey, trashed: Trashed) {
         self.entries.insert(key, trashed);
         self.by_file.insert((key.1, key.0), ());
     }
 
     /// Removes an entry. Returns the quota to whose trash it belonged.
-    fn take(&mut self, key: (u64, FileId)) -> Option<FileId> {
+    fn take(&mut self, key: TrashKey) -> Option<FileId> {
         self.entries.remove(&key);
         self.by_file.remove(&(key.1, key.0));
         let quota = self.quotas.remove(&key)?;
@@ -160,7 +160,7 @@ impl Trash {
 
     /// The restorable entries, oldest first, after this entry. That excludes inodes that are marked for
     /// deletion (time 0), and trash from before the trash was last emptied.
-    fn visible(&self, after: (u64, FileId)) -> impl DoubleEndedIterator<Item = (&(u64, FileId), &Trashed)> {
+    fn visible(&self, after: TrashKey) -> impl DoubleEndedIterator<Item = (&TrashKey, &Trashed)> {
         let from = after.max((self.emptied_ns.max(1) - 1, FileId(u64::MAX)));
         let visible = self.entries.range((Bound::Excluded(from), Bound::Unbounded));
         visible.filter(|(_, t)| !t.path.is_empty())
@@ -184,7 +184,7 @@ impl Trash {
     }
 
     /// The oldest entry, if it has expired.
-    fn expired(&self, before: &ExpiredBefore, rules: Rules) -> Option<(u64, FileId)> {
+    fn expired(&self, before: &ExpiredBefore, rules: Rules) -> Option<TrashKey> {
         let (key, _) = self.entries.get_min()?;
         let is_emptied_at_once = !rules.has(Feature::TrashGrace) && key.0 < self.emptied_ns;
         (key.0 == 0 || key.0 < before.trash_ns || is_emptied_at_once).then_some(*key)
@@ -254,7 +254,8 @@ impl Metadata {
 
     /// Whether an entry of the trash is only a name of a file that exists without it: the file has another name, or
     /// lost one later.
-    pub(super) fn is_spare_name(&self, (at, file): (u64, FileId)) -> bool {
+    pub(super) fn is_spare_name(&self, key: TrashKey) -> bool {
+        let (at, file) = key;
         self.tree.inodes().contains_key(&file)
             && (self.tree.names(file) > 0 || self.trash.last_trashed(file) > Some(at))
     }
@@ -307,16 +308,11 @@ impl Metadata {
     }
 
     /// A page of the trash, oldest first. A limited client gets only what it may see.
-    pub(crate) fn trash_for(
-        &self,
-        by: Option<&Limits>,
-        after: (u64, FileId),
-        limit: usize,
-    ) -> Vec<TrashEntry> {
+    pub(crate) fn trash_for(&self, by: Option<&Limits>, after: TrashKey, limit: usize) -> Vec<TrashEntry> {
         let visible = self.trash.visible(after).filter(|(key, t)| self.may_see_trashed(by, **key, t));
         // Entries that were in one directory differ only in their names, so its path is looked up once.
         let mut known = BTreeMap::new();
-        let entry = |((log_ns, file), t): (&(u64, FileId), &Trashed)| TrashEntry {
+        let entry = |((log_ns, file), t): (&TrashKey, &Trashed)| TrashEntry {
             file: *file,
             path: self.trashed_path(by, t, &mut known),
             deleted_ns: t.deleted_ns,
@@ -331,7 +327,7 @@ impl Metadata {
     }
 
     /// Whether a client may see an entry of the trash.
-    fn may_see_trashed(&self, by: Option<&Limits>, key: (u64, FileId), trashed: &Trashed) -> bool {
+    fn may_see_trashed(&self, by: Option<&Limits>, key: TrashKey, trashed: &Trashed) -> bool {
         let directory = || Route::of(&trashed.path).map_or(ROOT, |route| route.from);
         self.may_see(by, key.1) && (by.is_none() || !self.is_spare_name(key) || self.may_see(by, directory()))
     }
@@ -384,7 +380,7 @@ impl Metadata {
     }
 
     /// The newest entry of the trash that had this path, of those that the client may see.
-    pub(crate) fn newest_trashed(&self, by: Option<&Limits>, path: &[u8]) -> Answer<(u64, FileId)> {
+    pub(crate) fn newest_trashed(&self, by: Option<&Limits>, path: &[u8]) -> Answer<TrashKey> {
         let route = Route::of(path)?;
         let same = |t: &Trashed| {
             let known = Route::of(&t.path);

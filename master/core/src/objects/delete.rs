@@ -104,16 +104,17 @@ impl Metadata {
     /// Removes the name to which a key leads.
     pub(super) fn remove_key(&mut self, bucket: &Bucket, place: &Place, trash: bool, now: i64) {
         let is_part = bucket.is_in_uploads || place.names.iter().any(|name| is_uploads(name));
+        let (parent, name) = place.entry();
         if !trash || is_part {
-            return self.remove_name(place.entry(), now);
+            return self.remove_name(parent, name, now);
         }
         // The path begins at the bucket, since the directories below it may be removed with this key.
-        let (path, (parent, name)) = (entry_path(place.trail[0], place.key), place.entry());
+        let path = entry_path(place.trail[0], place.key);
         self.change_keys(parent, |state| state.delete_entry(parent, name, &path, now));
     }
 
     /// Removes a name, bypassing the trash. The file stays for a while for current readers.
-    pub(super) fn remove_name(&mut self, (parent, name): (FileId, &[u8]), now: i64) {
+    pub(super) fn remove_name(&mut self, parent: FileId, name: &[u8], now: i64) {
         self.change_keys(parent, |state| state.replace_entry(parent, name, now));
     }
 
@@ -127,7 +128,7 @@ impl Metadata {
                 && !self.is_configured(directory)
         };
         if let Some(highest) = (1..=depth).rev().take_while(goes).last() {
-            self.remove_name((place.trail[highest - 1], place.names[highest - 1]), now);
+            self.remove_name(place.trail[highest - 1], place.names[highest - 1], now);
         }
     }
 

@@ -191,7 +191,8 @@ impl Metadata {
     }
 
     /// `key_len` is the length of the key of the entry's directory.
-    fn kind_of(&self, (name, id): Entry, key_len: usize) -> Kind {
+    fn kind_of(&self, entry: Entry, key_len: usize) -> Kind {
+        let (name, id) = entry;
         let len = key_len + name.len();
         let inode = self.inode(id).filter(|_| is_key_name(name) && !is_uploads(name));
         match inode.map(|inode| &inode.body) {

@@ -42,7 +42,8 @@ impl Metadata {
 
     /// Removes the directory of an upload. What is in it is deleted later, in bounded steps.
     pub(super) fn remove_upload(&mut self, upload: &Place, now: i64) {
-        self.remove_name(upload.entry(), now);
+        let (parent, name) = upload.entry();
+        self.remove_name(parent, name, now);
         self.prune(upload, upload.names.len() - 1, now);
     }
 

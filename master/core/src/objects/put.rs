@@ -154,10 +154,11 @@ impl Metadata {
         if old.is_some() {
             self.remove_key(bucket, place, put.trash, now);
         }
-        let (parent, name) = (self.make_directories(bucket, place, depth, now), place.names[depth]);
+        let parent = self.make_directories(bucket, place, depth, now);
+        let name = place.names[depth];
         let (file, parts) = match data {
             Data::Moved(file, from) => {
-                self.move_key(file, &from, (parent, name), now);
+                self.move_key(file, &from, parent, name, now);
                 return Ok(file);
             }
             Data::File(file, length) => {
@@ -168,7 +169,7 @@ impl Metadata {
             Data::Empty => (self.new_file(parent, None, now), None),
             Data::Parts(parts) => (self.new_file(parent, parts.policy, now), Some(parts)),
         };
-        self.name_new(file, (parent, name), FILE_MODE, now);
+        self.name_new(file, parent, name, FILE_MODE, now);
         if let Some(upload) = &upload {
             self.remove_upload(upload, now);
         }
@@ -285,7 +286,7 @@ impl Metadata {
             let is_upload = bucket.is_in_uploads || uploads_at.is_some_and(|uploads_at| uploads_at <= at);
             let mode = if is_upload { UPLOAD_MODE } else { DIRECTORY_MODE };
             let id = self.new_inode(Inode::directory(mode, now));
-            self.name_new(id, (parent, place.names[at]), mode, now);
+            self.name_new(id, parent, place.names[at], mode, now);
             parent = id;
         }
         parent
@@ -298,7 +299,7 @@ impl Metadata {
     }
 
     /// Gives an inode its first name, and the owner, group and access control lists of the directory.
-    fn name_new(&mut self, id: FileId, (parent, name): (FileId, &[u8]), mode: u16, now: i64) {
+    fn name_new(&mut self, id: FileId, parent: FileId, name: &[u8], mode: u16, now: i64) {
         let (mut inode, above) = (self.tree.inodes()[&id].clone(), &self.tree.inodes()[&parent]);
         inode.mtime_ns = now;
         inode.set_mode(mode);
@@ -309,7 +310,7 @@ impl Metadata {
         self.tree.change(id, |inode| inode.set_origin(Origin::Put));
     }
 
-    fn move_key(&mut self, file: FileId, from: &Place, (parent, name): (FileId, &[u8]), now: i64) {
+    fn move_key(&mut self, file: FileId, from: &Place, parent: FileId, name: &[u8], now: i64) {
         let (old_parent, old_name) = from.entry();
         self.change_keys(old_parent, |state| _ = state.tree.unlink(old_parent, old_name, now));
         self.change_keys(parent, |state| state.tree.link(parent, name.to_vec(), file, now));

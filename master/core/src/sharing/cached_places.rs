@@ -144,7 +144,7 @@ impl Places<'_> {
         if let Some((at, inode)) = last.and_then(|place| Some((place.directory, place.inode?)))
             && self.tree.parents(inode).len() > 1
         {
-            for (directory, name) in self.tree.names_of(inode, (at, &[])) {
+            for (directory, name) in self.tree.names_of(inode, at, &[]) {
                 let (name, inode) = (Some(name), Some(inode));
                 self.list.push(CachedPlace { directory, name, inode, kind: PlaceKind::Changed });
             }

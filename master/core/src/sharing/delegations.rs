@@ -16,6 +16,7 @@ mod quotas;
 #[cfg(test)]
 mod tests;
 
+use crate::chunks::placement::PlacementHint;
 use crate::tree::Tree;
 use crate::{Answer, Asker, Limits, LogCommand, Metadata, require, require_rules};
 use bincode::{Decode, Encode};
@@ -255,8 +256,8 @@ impl Metadata {
                 Ok(MasterReply::Delegation(DelegationReply::DelegatedUnderQuota { attr, policy, quota }))
             }
             DelegationRequest::Reserve { numbers, files, like, near, .. } => {
-                let reply =
-                    self.reserve(holder, (*numbers, *files), *like, (near, entry.salt), entry.wall_ns)?;
+                let hint = PlacementHint { near, salt: entry.salt };
+                let reply = self.reserve(holder, *numbers, *files, *like, hint, entry.wall_ns)?;
                 if let (Some(by), MasterReply::Delegation(DelegationReply::Reserved { files, .. })) =
                     (by, &reply)
                 {
@@ -268,7 +269,7 @@ impl Metadata {
                 Ok(reply)
             }
             DelegationRequest::Batch { number, changes, .. } => {
-                self.batch((holder, by), *number, changes)?;
+                self.batch(holder, by, *number, changes)?;
                 Ok(self.recalls_for_quotas(holder, changes))
             }
             DelegationRequest::Return { directories, recalled, .. } => {
@@ -318,9 +319,10 @@ impl Metadata {
     fn reserve(
         &mut self,
         holder: ClientId,
-        (numbers, files): (u32, u32),
+        numbers: u32,
+        files: u32,
         like: FileId,
-        (near, salt): (&str, u64),
+        PlacementHint { near, salt }: PlacementHint,
         now: i64,
     ) -> Answer<MasterReply> {
         if numbers > RESERVED_NUMBERS_MAX || files > RESERVED_FILES_MAX || near.len() > NAME_BYTES_MAX {
@@ -332,7 +334,7 @@ impl Metadata {
             let like = inode_path(like);
             for n in 0..u64::from(files) {
                 // Vary the salt, so that the chunks are placed independently.
-                match self.reserve_file(&like, near, salt.wrapping_add(n), now) {
+                match self.reserve_file(&like, PlacementHint { near, salt: salt.wrapping_add(n) }, now) {
                     Ok(MasterReply::AttrAndChunk { attr, chunk: Some(chunk) }) => {
                         chunk_bytes = attr.chunk_bytes;
                         made.push((attr.file, chunk));

@@ -52,11 +52,13 @@ pub struct LockConflict {
     pub wide: bool,
 }
 
+type ClaimKey = (Lockable, ClientId);
+
 /// The lock tables, as they are saved in a Raft snapshot.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LockTables {
     pub holders: OrdMap<ClientId, Holder>,
-    pub claims: OrdMap<(Lockable, ClientId), Claim>,
+    pub claims: OrdMap<ClaimKey, Claim>,
     /// Log time at which a client last had to return a claim.
     pub contended: OrdMap<Lockable, u64>,
     /// In an `Arc`, because the state is cloned often and fences rarely change.
@@ -145,11 +147,11 @@ impl Locks {
     }
 
     /// A page of all claims.
-    pub(crate) fn list(&self, tree: &Tree, after: Option<(Lockable, ClientId)>, limit: u32) -> MasterReply {
+    pub(crate) fn list(&self, tree: &Tree, after: Option<ClaimKey>, limit: u32) -> MasterReply {
         let limit = limit.clamp(1, LOCKS_PAGE_MAX) as usize;
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let claims = self.tables.claims.range((from, Bound::Unbounded));
-        let item = |((of, holder), claim): (&(Lockable, ClientId), &Claim)| LockItem {
+        let item = |((of, holder), claim): (&ClaimKey, &Claim)| LockItem {
             of: *of,
             path: tree.path_of(of.file),
             holder: *holder,

@@ -29,7 +29,8 @@ pub(crate) struct SnapshotHead {
     /// Chunks with this handle and later ones are newer than the snapshot.
     pub next_chunk: u64,
     /// Number and bytes of the chunks that only snapshots need, and for which this snapshot is the latest.
-    pub kept: (u64, u64),
+    pub kept_chunks: u64,
+    pub kept_bytes: u64,
 }
 
 impl Snapshot {
@@ -175,7 +176,8 @@ impl Snapshots {
         self.tables.kept.insert((number, handle), ());
         let bytes = chunks.get(&handle).map_or(0, |c| c.length);
         if let Some(Snapshot { head, .. }) = self.tables.snapshots.get_mut(&number) {
-            head.kept = (head.kept.0.saturating_add(1), head.kept.1.saturating_add_signed(bytes as i64));
+            head.kept_chunks = head.kept_chunks.saturating_add(1);
+            head.kept_bytes = head.kept_bytes.saturating_add_signed(bytes as i64);
         }
     }
 
@@ -320,7 +322,7 @@ impl Metadata {
             }
             let range = (*number, ChunkHandle(0))..=(*number, ChunkHandle(u64::MAX));
             assert_eq!(
-                snapshot.head.kept.0,
+                snapshot.head.kept_chunks,
                 kept.range(range).count() as u64,
                 "snapshot {number}: wrong number of kept chunks"
             );

@@ -45,9 +45,11 @@ impl Stores {
         &mut self,
         rules: Rules,
         store: StoreId,
-        reported: (SessionId, u64),
+        session: SessionId,
+        position: u64,
     ) -> Answer<StoreReply> {
-        self.may_record_position(rules, store, reported.0)?;
+        self.may_record_position(rules, store, session)?;
+        let reported = (session, position);
         let known = self.tables.positions.entry(store).or_insert(reported);
         *known = reported.max(*known);
         Ok(StoreReply::Done)

@@ -80,7 +80,8 @@ fn is_witness(plan: &JobPlan, store: StoreId) -> bool {
 /// Applies a store's report that its task in a job has ended.
 pub(crate) fn on_report(
     state: &mut Metadata,
-    (handle, epoch): (ChunkHandle, Epoch),
+    handle: ChunkHandle,
+    epoch: Epoch,
     store: StoreId,
     report: JobReport,
 ) -> Answer<StoreReply> {
@@ -144,7 +145,7 @@ fn switch(state: &mut Metadata, handle: ChunkHandle, plan: JobPlan, coding: Codi
     let epoch = chunk.epoch;
     let mut put_coded = |chunk: Chunk, code, stores: Vec<StoreId>| {
         let primary = if stores.contains(&chunk.primary) { chunk.primary } else { stores[0] };
-        state.chunks.put_coded(handle, Chunk { primary, ..chunk }, (code, stores), coding);
+        state.chunks.put_coded(handle, Chunk { primary, ..chunk }, code, stores, coding);
     };
     match plan {
         JobPlan::Encode { code, stores, .. } => put_coded(chunk, code, stores),

@@ -5,7 +5,7 @@ use common::wire::ChunkConfig;
 use common::wire::chunk_master::StoreReply;
 use common::wire::client_master::{Mutation, Policy};
 use common::{Code, StoreId};
-use master_core::leader::{Judgement, ReplicaReport};
+use master_core::leader::{CorruptionReport, Judgement, ReplicaReport};
 use master_core::{Command, Decision, FailureReport};
 use std::collections::BTreeSet;
 
@@ -81,19 +81,21 @@ fn a_report_of_an_earlier_epoch_is_answered_with_the_present_one() {
     assert_eq!(judged, Judgement { suspect: vec![], decision: Ok(answer) });
 }
 
-/// The primary reports a slow replica every 100 ms, from `from` to `to`, while the masters hear from all stores.
+/// The primary reports a slow replica every 100 ms, from 0 to `until_ms`, while the masters hear from all stores.
 /// Returns when the replica had to be marked as suspected, and writes that to the log if `is_written`.
 fn report_slow(
-    (cluster, config, member): &mut (Cluster, ChunkConfig, StoreId),
-    (from, to): (u64, u64),
+    cluster: &mut Cluster,
+    config: &ChunkConfig,
+    member: StoreId,
+    until_ms: u64,
     is_written: bool,
 ) -> Vec<u64> {
     let mut marked = vec![];
-    for at in (from..=to).step_by(100) {
+    for at in (0..=until_ms).step_by(100) {
         cluster.heard(ms(at), &[1, 2, 3]);
-        let Judgement { suspect, .. } = report(cluster, at, config, *member, FailureReport::Slow);
+        let Judgement { suspect, .. } = report(cluster, at, config, member, FailureReport::Slow);
         for store in suspect {
-            assert_eq!(store, *member);
+            assert_eq!(store, member);
             marked.push(at);
             if is_written {
                 cluster.apply(Command::Suspect { store, suspected: true });
@@ -105,19 +107,17 @@ fn report_slow(
 
 #[test]
 fn a_suspected_store_is_unmarked_only_after_ten_seconds_without_reports() {
-    let mut story = with_chunk();
+    let (mut cluster, config, member) = with_chunk();
     // It is marked once, although it remains faulty for another while.
-    assert_eq!(report_slow(&mut story, (0, 2000), true), [1100]);
-    let (mut cluster, _, member) = story;
+    assert_eq!(report_slow(&mut cluster, &config, member, 2000, true), [1100]);
     assert_eq!(cluster.leader.suspicions.ended(ms(12_000), &cluster.state), []);
     assert_eq!(cluster.leader.suspicions.ended(ms(12_001), &cluster.state), [member]);
 }
 
 #[test]
 fn a_mark_that_no_majority_has_accepted_is_proposed_again_after_three_seconds() {
-    let mut story = with_chunk();
-    assert_eq!(report_slow(&mut story, (0, 8000), false), [1100, 4200, 7300]);
-    let (mut cluster, _, member) = story;
+    let (mut cluster, config, member) = with_chunk();
+    assert_eq!(report_slow(&mut cluster, &config, member, 8000, false), [1100, 4200, 7300]);
     cluster.apply(Command::Suspect { store: member, suspected: true });
     // The same is true for its removal, which is considered every 500 ms.
     let ended = |at: &u64| !cluster.leader.suspicions.ended(ms(*at), &cluster.state).is_empty();
@@ -127,9 +127,8 @@ fn a_mark_that_no_majority_has_accepted_is_proposed_again_after_three_seconds() 
 
 #[test]
 fn a_store_that_registers_while_it_is_suspected_is_marked_again() {
-    let mut story = with_chunk();
-    report_slow(&mut story, (0, 1100), true);
-    let (mut cluster, _, member) = story;
+    let (mut cluster, config, member) = with_chunk();
+    report_slow(&mut cluster, &config, member, 1100, true);
     cluster.register(member, 2);
     assert!(!cluster.state.store(member).unwrap().suspected);
     assert!(cluster.leader.suspicions.on_registered(ms(1200), &cluster.state, member));
@@ -142,8 +141,8 @@ fn a_corrupt_replica_is_replaced_only_while_two_others_are_live() {
     let others: Vec<u32> = config.members.iter().filter(|m| **m != member).map(|m| m.0).collect();
     let (handle, epoch) = (config.handle, config.epoch);
     let found = |cluster: &mut Cluster, at, by_itself| {
-        let now = (ms(at), &cluster.state);
-        let found = cluster.leader.on_corruption(now, (member, handle), epoch, by_itself, &BTreeSet::new());
+        let report = CorruptionReport { store: member, handle, epoch, by_itself };
+        let found = cluster.leader.on_corruption(ms(at), &cluster.state, report, &BTreeSet::new());
         found.map_err(|refusal| refusal.code)
     };
     let replaced = Ok(Decision::Propose(Command::Condemn { handle, epoch, store: member }));
@@ -172,9 +171,9 @@ fn a_corrupt_replica_that_must_not_leave_is_replaced_by_a_copy_of_another_one() 
             let at = ms(began + 500 * n);
             cluster.heard(at, &[1, 2, 3]);
             let epoch = cluster.state.config(handle).unwrap().epoch;
-            let now = (at, &cluster.state);
             let corrupt_ones = others.iter().copied().chain([corrupt]).collect();
-            let found = cluster.leader.on_corruption(now, (corrupt, handle), epoch, true, &corrupt_ones);
+            let report = CorruptionReport { store: corrupt, handle, epoch, by_itself: true };
+            let found = cluster.leader.on_corruption(at, &cluster.state, report, &corrupt_ones);
             found.map_err(|refusal| refusal.code)
         });
         answers.find(|answer| *answer != Err(Code::Busy)).unwrap()
@@ -210,8 +209,8 @@ fn a_corrupt_replica_stays_without_another_server() {
     let answers = (0..10).map(|n| {
         let at = ms(5000 + 500 * n);
         cluster.heard(at, &[1, 2]);
-        let now = (at, &cluster.state);
-        cluster.leader.on_corruption(now, (corrupt, handle), epoch, true, &BTreeSet::new())
+        let report = CorruptionReport { store: corrupt, handle, epoch, by_itself: true };
+        cluster.leader.on_corruption(at, &cluster.state, report, &BTreeSet::new())
     });
     assert_eq!(answers.last().unwrap().unwrap_err().code, Code::Frozen);
 }
@@ -225,7 +224,8 @@ fn a_corrupt_replica_stays_while_all_others_are_corrupt_too() {
         let answers = (0..6).map(|n| {
             let at = ms(began + 500 * n);
             cluster.heard(at, &[1, 2, 3]);
-            cluster.leader.on_corruption((at, &cluster.state), (corrupt, handle), epoch, true, &others)
+            let report = CorruptionReport { store: corrupt, handle, epoch, by_itself: true };
+            cluster.leader.on_corruption(at, &cluster.state, report, &others)
         });
         answers.last().unwrap().map_err(|refusal| refusal.code)
     };

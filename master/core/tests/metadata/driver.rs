@@ -172,11 +172,14 @@ pub fn code(reply: &MasterReply) -> Option<Code> {
     }
 }
 
+/// An entry of the trash: the log time of the deletion, and the inode.
+type TrashKey = (u64, FileId);
+
 /// The queries that tests often ask, as a client without limits.
 pub trait Queries {
     fn ask(&self, request: MasterRequest) -> Answer<MasterReply>;
 
-    fn list_trash(&self, after: (u64, FileId), limit: u32) -> Vec<TrashEntry> {
+    fn list_trash(&self, after: TrashKey, limit: u32) -> Vec<TrashEntry> {
         let Ok(MasterReply::Trash(page)) = self.ask(MasterRequest::Trash { after, limit }) else { panic!() };
         page
     }

@@ -157,8 +157,8 @@ impl Run {
 
     fn step(&mut self, step: &mut Step, again: bool) -> Result<(), String> {
         let now = self.worlds[0].next();
-        let choices = again.then(|| (step.picks.clone(), &self.ids));
-        let mut source = Source::new(step.seed, (&self.worlds[0], &self.seen, now), choices);
+        let choices = again.then(|| source::Replay { picks: step.picks.clone(), ids: &self.ids });
+        let mut source = Source::new(step.seed, &self.worlds[0], &self.seen, now, choices);
         if step.is_request {
             let request = requests::request(&mut source);
             let (is_inside, picks) = (source.is_inside, source.picks);

@@ -73,7 +73,7 @@ impl Masters {
         let (unfinished, returned) = (unfinished.to_vec(), vec![]);
         let poll = CachePoll { lease, number: ms, received, unfinished, returned, renews: true };
         self.caches.on_poll(at(ms), &poll);
-        match self.caches.answer((at(ms), at(ms), at(ms)), &self.state, &poll, true)? {
+        match self.caches.answer(at(ms), at(ms), at(ms), &self.state, &poll, true)? {
             CacheReply::Renewed { left_ns, drops, .. } => {
                 Some((Span(left_ns), drops.iter().map(|drop| drop.number).collect()))
             }

@@ -117,7 +117,7 @@ impl HealthCheck<'_> {
             "{cost}: `cairn admin token --master` prints the token with which they join.{first} {OR_ACCEPT}"
         );
         let items = view.masters.iter().map(|(id, master)| format!("m{id} at {}", master.addr)).collect();
-        Some(problem("MASTERS_FEW", Severity::Warning, (voters as u64, 0), items, remedy))
+        Some(problem("MASTERS_FEW", Severity::Warning, voters as u64, 0, items, remedy))
     }
 
     /// Chunks cannot get all their replicas, or writes would wait after the failure of one server. An administrator who
@@ -143,7 +143,7 @@ impl HealthCheck<'_> {
             "{lack}{cost}Add a chunkserver: `cairn admin token` prints the token with which it joins. {OR_ACCEPT}"
         );
         let found = format!("{servers} of {needed} servers");
-        Some(problem("REPLICAS_FEW", Severity::Warning, (1, 0), vec![found], remedy))
+        Some(problem("REPLICAS_FEW", Severity::Warning, 1, 0, vec![found], remedy))
     }
 
     /// Reports if the servers have space for new chunks, but in too few racks.
@@ -163,7 +163,7 @@ impl HealthCheck<'_> {
         let remedy = format!(
             "New chunks will {when} have several replicas in one rack, so the failure of that rack would make writes wait. In this way, {mib} MiB can still be stored. Add a server or a disk to the full racks, or delete files."
         );
-        Some(problem("RACK_FULL", Severity::Warning, (racks.len().max(1) as u64, 0), racks, remedy))
+        Some(problem("RACK_FULL", Severity::Warning, racks.len().max(1) as u64, 0, racks, remedy))
     }
 
     /// Reports racks that hold more strips of a chunk than its parity covers. That happens if a repair or
@@ -187,7 +187,7 @@ impl HealthCheck<'_> {
             Start or add a server in another rack, and the strips move there.";
         let (chunks, racks) =
             (crowded.values().sum::<u64>(), crowded.keys().map(|rack| rack.to_string()).collect::<Vec<_>>());
-        (chunks > 0).then(|| problem("RACK_CROWDED", Severity::Warning, (chunks, 0), racks, remedy))
+        (chunks > 0).then(|| problem("RACK_CROWDED", Severity::Warning, chunks, 0, racks, remedy))
     }
 
     /// Servers with a loopback address, in a cluster that other machines are meant to reach.
@@ -211,6 +211,6 @@ impl HealthCheck<'_> {
             first_of(servers)
         );
         let count = items.len() as u64;
-        (count > 0).then(|| problem("ADDRESS_LOCAL", severity, (count, 0), items, remedy))
+        (count > 0).then(|| problem("ADDRESS_LOCAL", severity, count, 0, items, remedy))
     }
 }

@@ -45,5 +45,5 @@ pub(super) fn low_quotas(state: &Metadata, view: &LeaderView) -> Option<Problem>
     let ms =
         state.events.open_since(CODE).map_or(0, |since_ns| view.now_ns.saturating_sub(since_ns) / 1_000_000);
     let remedy = "Programs get errors when a quota is used up. Delete files there, or raise it with `cairn admin quota DIRECTORY`.";
-    Some(problem(CODE, Severity::Warning, (count, ms), items.collect(), remedy))
+    Some(problem(CODE, Severity::Warning, count, ms, items.collect(), remedy))
 }

@@ -46,7 +46,7 @@ impl Metadata {
         // Hide snapshot usage from limited clients: it also depends on files that have left their directory.
         let kept = self.snapshots.values().filter(|_| by.is_none());
         let snapshots =
-            Below::new(self, kept.map(|snapshot| (snapshot.head.root, snapshot.head.kept.1.into())));
+            Below::new(self, kept.map(|snapshot| (snapshot.head.root, snapshot.head.kept_bytes.into())));
         let accounts = |directory: FileId, nameless: Nameless| {
             let short = |bytes: u128| u64::try_from(bytes).unwrap_or(u64::MAX);
             Accounts {

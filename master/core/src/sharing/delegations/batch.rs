@@ -2,10 +2,12 @@
 
 use super::ended;
 use crate::namespace::ReplacedFile;
+use crate::namespace::attributes::AttrChange;
+use crate::namespace::files::ModeAndOwner;
 use crate::tree::inode::{Inode, NOWHERE, is_symlink_target};
 use crate::tree::{require_at, route};
 use crate::{Answer, Limits, Metadata, require};
-use common::wire::client_master::{ExpectedKind, Owner, SNAPSHOT_DIR, SetTime};
+use common::wire::client_master::{ExpectedKind, SNAPSHOT_DIR, SetTime};
 use common::wire::delegation::{BATCH_CHANGES_MAX, Change, ChangeKind, NAME_SEALS, NewNode, Place};
 use common::wire::path::{entry_path, inode_path};
 use common::{ChunkHandle, ClientId, Code, Feature, FileId, Mutant, Refusal};
@@ -15,7 +17,8 @@ impl Metadata {
     /// already seen these changes.
     pub(super) fn batch(
         &mut self,
-        (holder, by): (ClientId, Option<&Limits>),
+        holder: ClientId,
+        by: Option<&Limits>,
         number: u64,
         changes: &[Change],
     ) -> Answer<()> {
@@ -96,13 +99,15 @@ impl Metadata {
             }
             ChangeKind::Name { file, place, length, mode, owner, atime_ns, mtime_ns, ctime_ns } => {
                 let path = self.path_delegated_to(holder, place)?;
-                self.name_reserved(*file, (place, &path), *length, (*mode, *owner), now)?;
+                let access = ModeAndOwner { mode: *mode, owner: *owner };
+                self.name_reserved(*file, place, &path, *length, access, now)?;
                 self.tree.set_times(*file, SetTime::At(*atime_ns), SetTime::At(*mtime_ns), now);
                 self.tree.change(*file, |inode| inode.ctime_ns = *ctime_ns);
             }
             ChangeKind::SetAttr { inode, mode, uid, gid, atime, mtime } => {
                 self.must_hold_inode(holder, *inode)?;
-                self.set_attr(*inode, (*mode, *uid, *gid), (*atime, *mtime), now);
+                let change = AttrChange { mode: *mode, uid: *uid, gid: *gid, atime: *atime, mtime: *mtime };
+                self.set_attr(*inode, change, now);
             }
             ChangeKind::Rename { from, to } => {
                 let (old, new) = (self.path_delegated_to(holder, from)?, self.path_delegated_to(holder, to)?);
@@ -158,9 +163,10 @@ impl Metadata {
     fn name_reserved(
         &mut self,
         file: FileId,
-        (place, path): (&Place, &[u8]),
+        place: &Place,
+        path: &[u8],
         length: u64,
-        (mode, owner): (u32, Owner),
+        ModeAndOwner { mode, owner }: ModeAndOwner,
         now: i64,
     ) -> Answer<()> {
         require(self.unnamed.is_upload(file) && self.tree.file(file).is_some(), Code::NoSuchFileId, file)?;

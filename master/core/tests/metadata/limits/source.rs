@@ -7,6 +7,8 @@ use rand::{RngExt, SeedableRng};
 
 /// The numbers of the next new file, chunk and snapshot.
 pub type Next = [u64; 3];
+/// The next ids before and after a step.
+type IdSpan = (Next, Next);
 pub const FILE: usize = 0;
 pub const CHUNK: usize = 1;
 pub const SNAPSHOT: usize = 2;
@@ -16,7 +18,7 @@ const NUMBER: usize = 3;
 /// Which ids the steps that are repeated created the first time, and which ones now.
 pub struct Ids {
     /// For each step: the next ids before and after it, then and now.
-    steps: Vec<[(Next, Next); 2]>,
+    steps: Vec<[IdSpan; 2]>,
     /// Ids from before the first step are the same each time.
     first: Next,
 }
@@ -26,7 +28,7 @@ impl Ids {
         Ids { steps: vec![], first }
     }
 
-    pub fn add(&mut self, then: (Next, Next), now: (Next, Next)) {
+    pub fn add(&mut self, then: IdSpan, now: IdSpan) {
         self.steps.push([then, now]);
     }
 
@@ -34,7 +36,7 @@ impl Ids {
         if kind == NUMBER || then < self.first[kind] {
             return then;
         }
-        let made = |[(before, after), _]: &&[(Next, Next); 2]| (before[kind]..after[kind]).contains(&then);
+        let made = |[(before, after), _]: &&[IdSpan; 2]| (before[kind]..after[kind]).contains(&then);
         let now =
             self.steps.iter().find(made).map(|[(before, _), now]| (now.0[kind] + then - before[kind], now.1));
         // If the step was left out, or does something else now, nothing has this id.
@@ -63,6 +65,12 @@ pub struct Source<'a> {
     again: Option<(usize, &'a Ids)>,
 }
 
+/// The recorded choices of a step, and the mapping of their ids to those of this run.
+pub struct Replay<'a> {
+    pub picks: Vec<u64>,
+    pub ids: &'a Ids,
+}
+
 pub fn one_of<T: Copy>(rng: &mut StdRng, all: &[T]) -> Option<T> {
     (!all.is_empty()).then(|| all[rng.random_range(0..all.len())])
 }
@@ -71,12 +79,14 @@ impl<'a> Source<'a> {
     /// `again`: repeat the choices in `picks`.
     pub fn new(
         seed: u64,
-        (world, seen, next): (&'a World, &'a Seen, Next),
-        again: Option<(Vec<u64>, &'a Ids)>,
+        world: &'a World,
+        seen: &'a Seen,
+        next: Next,
+        again: Option<Replay<'a>>,
     ) -> Source<'a> {
         let mut rng = StdRng::seed_from_u64(seed);
         let side = if rng.random_bool(0.5) { Side::Inside } else { Side::Both };
-        let (picks, again) = again.map_or((vec![], None), |(picks, ids)| (picks, Some((0, ids))));
+        let (picks, again) = again.map_or((vec![], None), |Replay { picks, ids }| (picks, Some((0, ids))));
         let choice = StdRng::seed_from_u64(!seed);
         Source { rng, choice, world, seen, next, side, is_inside: true, picks, again }
     }

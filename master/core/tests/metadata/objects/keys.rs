@@ -39,7 +39,7 @@ fn expected(model: &Model, prefix: &str, after: &str, delimited: bool) -> Vec<(S
     items.into_iter().collect()
 }
 
-fn compare(o: &Objects, model: &Model, (prefix, after): (&str, &str), delimited: bool, limit: u32) {
+fn compare(o: &Objects, model: &Model, prefix: &str, after: &str, delimited: bool, limit: u32) {
     let items = o.list(prefix, after, delimited, limit).unwrap().into_iter();
     let items: Vec<_> = items.map(|item| (item.key, item.is_prefix, item.info.version.length)).collect();
     assert_eq!(
@@ -91,14 +91,14 @@ fn random_keys_behave_like_a_sorted_map() {
             let key = random_key(&mut rng);
             assert_eq!(o.stat(&key).ok().map(|object| object.attr.length), model.get(&key).copied(), "{key}");
             let (prefix, after) = (random_text(&mut rng), random_text(&mut rng));
-            compare(&o, &model, (&prefix, &after), rng.random(), rng.random_range(1..6));
+            compare(&o, &model, &prefix, &after, rng.random(), rng.random_range(1..6));
         }
         let before = image(&o.d.state);
         o.d.state = o.d.reread();
         assert_eq!(image(&o.d.state), before);
         for after in model.keys() {
             let prefix: String = after.chars().take(rng.random_range(0..4)).collect();
-            compare(&o, &model, (&prefix, after), rng.random(), rng.random_range(1..30));
+            compare(&o, &model, &prefix, after, rng.random(), rng.random_range(1..30));
         }
         o.delete_all(model.keys().map(|key| deletion(key)).collect()).unwrap();
         o.expire();
