@@ -29,9 +29,9 @@ use imbl::OrdMap;
 
 /// How many secrets for capabilities are in use: the newest is being distributed, the one before it signs, and
 /// capabilities of the oldest are still accepted.
-const SECRETS: usize = 3;
+const SECRETS_KEPT: usize = 3;
 /// A secret is used for this long, in nanoseconds of the log's time.
-const SECRET_NS: u64 = 600 * 1_000_000_000;
+const SECRET_LIFETIME_NS: u64 = 600 * 1_000_000_000;
 /// Numbers of secrets start again after this many.
 const SECRET_NUMBERS: u8 = 128;
 
@@ -99,7 +99,7 @@ pub struct Access {
 }
 
 /// The text of the refusal for callers without a certificate.
-const NEEDS_FILE: &str = "this cluster needs a credential file";
+const NEEDS_CREDENTIAL_FILE: &str = "this cluster needs a credential file";
 
 fn refuse<T>(code: Code, about: impl std::fmt::Display) -> Answer<T> {
     Err(Refusal::new(code, about))
@@ -140,8 +140,9 @@ impl Access {
     /// Whether the leading master has to add a secret for capabilities. `now_ns` is the log's time. Only clients
     /// that are limited need them.
     pub fn needs_secret(&self, now_ns: u64) -> bool {
-        let is_old = |(_, added_ns, _): &(u8, u64, Secret)| now_ns.saturating_sub(*added_ns) >= SECRET_NS;
-        let is_due = self.secrets.len() < SECRETS || self.secrets.first().is_some_and(is_old);
+        let is_old =
+            |(_, added_ns, _): &(u8, u64, Secret)| now_ns.saturating_sub(*added_ns) >= SECRET_LIFETIME_NS;
+        let is_due = self.secrets.len() < SECRETS_KEPT || self.secrets.first().is_some_and(is_old);
         let is_limited = |client: &ClientRecord| client.rights.root != FileId::ROOT;
         let has_limited = || !self.roots.is_empty() && self.clients.values().any(is_limited);
         is_due && (!self.history_keepers.all().is_empty() || has_limited())
@@ -259,9 +260,9 @@ impl Access {
 
     /// Up to `limit` clients and S3 keys that have expired at this log time.
     pub fn expired(&self, now_ns: u64, limit: usize) -> Vec<ClientNumber> {
-        let is_over = |client: &ClientRecord| client.until_ns.is_some_and(|until| until <= now_ns);
-        let clients = self.clients().filter(|(_, client)| is_over(client)).map(|(id, _)| id);
-        let keys = self.s3_keys.iter().filter(|(_, key)| key.is_over(now_ns)).map(|(id, _)| *id);
+        let is_expired = |client: &ClientRecord| client.until_ns.is_some_and(|until| until <= now_ns);
+        let clients = self.clients().filter(|(_, client)| is_expired(client)).map(|(id, _)| id);
+        let keys = self.s3_keys.iter().filter(|(_, key)| key.is_expired(now_ns)).map(|(id, _)| *id);
         clients.chain(keys).take(limit).collect()
     }
 
@@ -321,8 +322,8 @@ impl Access {
         let (who, key) = match caller {
             PeerIdentity::Open if !self.is_closed() => return Ok(()),
             // Clients that know no certificates cannot decode `NoRight`.
-            PeerIdentity::Open => return refuse(Code::UnknownVersion, NEEDS_FILE),
-            PeerIdentity::Stranger => return refuse(Code::NoRight, NEEDS_FILE),
+            PeerIdentity::Open => return refuse(Code::UnknownVersion, NEEDS_CREDENTIAL_FILE),
+            PeerIdentity::Stranger => return refuse(Code::NoRight, NEEDS_CREDENTIAL_FILE),
             // The first leader is about to log the authority.
             PeerIdentity::Member { .. } if !self.is_founded() => {
                 return refuse(Code::Unavailable, "the cluster is being founded");
@@ -348,7 +349,11 @@ impl Access {
         let PeerIdentity::Member { who, .. } = caller else {
             // Otherwise a caller without a certificate could grant itself permanent access while the cluster
             // is permissive.
-            return require(need != Need::Control || !self.is_founded(), Code::UnknownVersion, NEEDS_FILE);
+            return require(
+                need != Need::Control || !self.is_founded(),
+                Code::UnknownVersion,
+                NEEDS_CREDENTIAL_FILE,
+            );
         };
         let may = match (need, who) {
             (Need::Certificate | Need::Member, _) => true,
@@ -380,7 +385,7 @@ impl Metadata {
     }
 
     /// Whether a number was given to a member with a certificate, which may have been removed since.
-    pub fn was_given(&self, who: Principal) -> bool {
+    pub fn was_assigned(&self, who: Principal) -> bool {
         match who {
             Principal::Master(id) => self.access.used_masters.contains_key(&id),
             Principal::Server(id) => id < self.stores.next_server(),
@@ -395,7 +400,7 @@ impl Metadata {
         let PeerIdentity::Member { who, key } = caller else { return false };
         match self.access.key_of(*who) {
             Some(known) => known != *key && !matches!(who, Principal::Master(_)),
-            None => self.was_given(*who) && !self.access.has_key(*who, key),
+            None => self.was_assigned(*who) && !self.access.has_key(*who, key),
         }
     }
 
@@ -403,7 +408,7 @@ impl Metadata {
         require_rules(self.rules, Feature::Certificates, "certificates")?;
         let before = self.access.member_count();
         let done = match command {
-            AccessCommand::Found { authority, members } => return self.found(authority, members),
+            AccessCommand::Found { authority, members } => return self.found_authority(authority, members),
             AccessCommand::SetPermissive { on } => {
                 self.access.is_permissive = *on;
                 MasterReply::Done
@@ -423,7 +428,7 @@ impl Metadata {
                 let secrets = &mut self.access.secrets;
                 let number = secrets.first().map_or(0, |(number, ..)| (number + 1) % SECRET_NUMBERS);
                 secrets.insert(0, (number, self.clock_ns, secret.clone()));
-                secrets.truncate(SECRETS);
+                secrets.truncate(SECRETS_KEPT);
                 MasterReply::Done
             }
             AccessCommand::Renewed { authority, members } => {
@@ -442,7 +447,7 @@ impl Metadata {
                 self.stores.hand_over(*store, *to);
                 return Ok(MasterReply::Done);
             }
-            AccessCommand::Remove { who } if !self.was_given(*who) => return refuse(Code::NotFound, who),
+            AccessCommand::Remove { who } if !self.was_assigned(*who) => return refuse(Code::NotFound, who),
             AccessCommand::Remove { who } if !self.access.has(*who) => return Ok(MasterReply::Done),
             AccessCommand::Remove { who } => {
                 self.remove_member(*who);
@@ -483,13 +488,13 @@ impl Metadata {
     fn certificate(&mut self, who: Principal, before: usize) -> MasterReply {
         if self.access.member_count() != before {
             self.access.version += 1;
-            self.access.remember_new(self.rules, who);
+            self.access.mark_admitted_as_renewed(self.rules, who);
         }
         let authorities = self.access.trusted();
         MasterReply::Access(AccessReply::Certificate { who, der: vec![], authorities })
     }
 
-    fn found(&mut self, authority: &AuthorityKey, members: &[Founder]) -> Answer<MasterReply> {
+    fn found_authority(&mut self, authority: &AuthorityKey, members: &[Founder]) -> Answer<MasterReply> {
         if let Some(known) = self.access.authority() {
             // Each new leader repeats this until it has seen the authority.
             require(known.public == authority.public, Code::Exists, "the cluster has an authority")?;

@@ -18,7 +18,7 @@ use common::wire::client_master::{ChunkReport, Policy};
 use common::wire::strips::CodedConfig;
 use common::{ChunkHandle, Code, Epoch, FileId, Mutant, Refusal, ServerId, SessionId, StoreId};
 use holders::Holders;
-use placement::{PlacementHint, PlacementRequest, Room, place_within};
+use placement::{PlacementHint, PlacementRequest, UsableSpace, place_within};
 use table::Coding;
 
 impl Metadata {
@@ -95,17 +95,17 @@ impl Metadata {
         file: FileId,
         policy: &Policy,
         hint: PlacementHint,
-        room: Room,
+        room: UsableSpace,
     ) -> Answer<ChunkHandle> {
         let want = policy.replication.expect("an effective policy is complete");
-        let wish = PlacementRequest {
+        let request = PlacementRequest {
             replicas: want as usize,
             chunk_bytes: policy.chunk_bytes.expect("an effective policy is complete"),
             label: policy.label.as_deref().unwrap_or(""),
             near: hint.near,
             salt: hint.salt,
         };
-        let members = place_within(self, &wish, room);
+        let members = place_within(self, &request, room);
         let about = format_args!("{} of {want} replicas could be placed", members.len());
         require(members.len() >= MIN_REPLICAS.min(want as usize), Code::NoServers, about)?;
         members.iter().for_each(|id| self.stores.on_placed(*id, self.clock_ns));
@@ -222,14 +222,14 @@ impl Metadata {
     pub(crate) fn register(&mut self, register: &Register, by: Option<ServerId>) -> Answer<StoreReply> {
         self.may_register(register, by)?;
         let (store, server, session) = self.stores.register(register, by, self.clock_ns)?;
-        self.removals.settle(store);
+        self.removals.confirm_all(store);
         Ok(StoreReply::Registered { store, server, session, next_chunk: self.next_chunk() })
     }
 
     /// Ends a lease. The store stays a replica of its chunks until a write or a repair needs another one.
     pub(crate) fn store_down(&mut self, id: StoreId, session: SessionId) -> Answer<StoreReply> {
         if self.stores.end_lease(id, session)? {
-            self.removals.settle(id);
+            self.removals.confirm_all(id);
         }
         Ok(StoreReply::Done)
     }

@@ -6,7 +6,7 @@
 mod deeds;
 mod load;
 
-pub use deeds::Deed;
+pub use deeds::AuditedAction;
 pub use load::LoadHistory;
 
 use crate::{Limits, Metadata, ROOT, page};
@@ -20,7 +20,7 @@ use std::ops::Bound;
 /// When the event log is full, a source with more than this many events loses its oldest one. Without such a
 /// source, the oldest event of all is evicted. So a noisy source displaces at most this many events of other
 /// sources.
-const SOURCE_SHARE: usize = 500;
+const EVENTS_PER_SOURCE: usize = 500;
 /// Maximum number of events in a reply.
 const PAGE_MAX: usize = 1000;
 
@@ -28,9 +28,9 @@ const PAGE_MAX: usize = 1000;
 pub type ProblemKey = (String, String);
 
 /// Groups events for eviction: their code, and their actor or else their object.
-type Source = (String, String);
+type EventSource = (String, String);
 
-fn source(note: &Note) -> Source {
+fn source(note: &Note) -> EventSource {
     // `QUOTA_LOW` events count as one source: they have no actor, and one client could cause them for many
     // quotas.
     let has_object = note.actor.is_empty() && note.code != "QUOTA_LOW";
@@ -39,7 +39,7 @@ fn source(note: &Note) -> Source {
 
 /// An event in the state.
 #[derive(Clone, Debug, Encode, Decode)]
-pub(crate) struct Recorded {
+pub(crate) struct RecordedEvent {
     event: Event,
     /// The roots of limited clients that contained the event's object when it was recorded.
     roots: Vec<FileId>,
@@ -47,7 +47,7 @@ pub(crate) struct Recorded {
 
 /// A problem that has begun, and not ended.
 #[derive(Clone, Copy, Debug, Encode, Decode)]
-pub(crate) struct Open {
+pub(crate) struct OpenProblem {
     severity: Severity,
     /// Log time at which the problem began.
     since_ns: u64,
@@ -64,7 +64,7 @@ pub enum Viewer {
 }
 
 impl Viewer {
-    fn sees(self, recorded: &Recorded) -> bool {
+    fn sees(self, recorded: &RecordedEvent) -> bool {
         match self {
             Viewer::Administrator => true,
             _ if matches!(recorded.event.note.kind, EventKind::Access | EventKind::Refusal) => false,
@@ -85,10 +85,10 @@ impl Viewer {
 #[derive(Clone, Debug, Default)]
 pub struct Events {
     /// Events by number. The latest one is never removed, so no number is used twice.
-    all: OrdMap<u64, Recorded>,
+    all: OrdMap<u64, RecordedEvent>,
     /// Derived from `all`.
-    by_source: OrdMap<Source, OrdSet<u64>>,
-    open: OrdMap<ProblemKey, Open>,
+    by_source: OrdMap<EventSource, OrdSet<u64>>,
+    open: OrdMap<ProblemKey, OpenProblem>,
 }
 
 impl Events {
@@ -102,7 +102,7 @@ impl Events {
         self.recorded_after(number).map(|recorded| &recorded.event)
     }
 
-    fn recorded_after(&self, number: u64) -> impl DoubleEndedIterator<Item = &Recorded> {
+    fn recorded_after(&self, number: u64) -> impl DoubleEndedIterator<Item = &RecordedEvent> {
         self.all.range((Bound::Excluded(number), Bound::Unbounded)).map(|(_, recorded)| recorded)
     }
 
@@ -119,7 +119,7 @@ impl Events {
     /// The answer to a query.
     pub fn page(&self, viewer: Viewer, query: EventQuery) -> EventPage {
         let is_asked =
-            |recorded: &&Recorded| recorded.event.wall_ns >= query.since_ns && viewer.sees(recorded);
+            |recorded: &&RecordedEvent| recorded.event.wall_ns >= query.since_ns && viewer.sees(recorded);
         let found = |after| self.recorded_after(after).filter(is_asked).map(|recorded| &recorded.event);
         let left_out = query.last.and_then(|last| found(query.after).nth_back(last as usize));
         let shown = found(left_out.map_or(query.after, |event| event.number)).map(|event| viewer.view(event));
@@ -136,22 +136,24 @@ impl Events {
         match (note.kind, self.open.get(&key).copied()) {
             (EventKind::Began(severity), Some(open)) if severity <= open.severity => return,
             (EventKind::Began(severity), open) => {
-                self.open
-                    .insert(key, Open { severity, since_ns: open.map_or(clock_ns, |open| open.since_ns) });
+                self.open.insert(
+                    key,
+                    OpenProblem { severity, since_ns: open.map_or(clock_ns, |open| open.since_ns) },
+                );
             }
             (EventKind::Ended, None) => return,
             (EventKind::Ended, Some(_)) => _ = self.open.remove(&key),
             (EventKind::Cluster | EventKind::Change | EventKind::Access | EventKind::Refusal, _) => {}
         }
         let event = Event { number: self.last_number() + 1, wall_ns, note: note.clone() };
-        self.put(Recorded { event, roots });
+        self.put(RecordedEvent { event, roots });
         if self.all.len() > EVENTS_MAX {
-            self.make_room(&source(note));
+            self.evict_one(&source(note));
         }
     }
 
-    fn make_room(&mut self, added: &Source) {
-        let is_large = |numbers: &&OrdSet<u64>| numbers.len() > SOURCE_SHARE;
+    fn evict_one(&mut self, added: &EventSource) {
+        let is_large = |numbers: &&OrdSet<u64>| numbers.len() > EVENTS_PER_SOURCE;
         let largest = || self.by_source.values().filter(is_large).max_by_key(|numbers| numbers.len());
         let of_source = self.by_source.get(added).filter(is_large).or_else(largest).and_then(OrdSet::get_min);
         let oldest = *of_source.or(self.all.keys().next()).expect("there are events");
@@ -163,20 +165,20 @@ impl Events {
         }
     }
 
-    pub(crate) fn put(&mut self, recorded: Recorded) {
+    pub(crate) fn put(&mut self, recorded: RecordedEvent) {
         self.by_source.entry(source(&recorded.event.note)).or_default().insert(recorded.event.number);
         self.all.insert(recorded.event.number, recorded);
     }
 
-    pub(crate) fn recorded(&self) -> impl Iterator<Item = Recorded> {
+    pub(crate) fn recorded(&self) -> impl Iterator<Item = RecordedEvent> {
         self.all.values().cloned()
     }
 
-    pub(crate) fn open(&self) -> &OrdMap<ProblemKey, Open> {
+    pub(crate) fn open(&self) -> &OrdMap<ProblemKey, OpenProblem> {
         &self.open
     }
 
-    pub(crate) fn restore_open(&mut self, list: Vec<(ProblemKey, Open)>) {
+    pub(crate) fn restore_open(&mut self, list: Vec<(ProblemKey, OpenProblem)>) {
         self.open.extend(list);
     }
 }

@@ -19,16 +19,16 @@ use crate::answers::exactly_once;
 use crate::chunks::attempts::RepairAttempts;
 use crate::chunks::removals::RemovalTables;
 use crate::chunks::table::{Chunks, Coding};
-use crate::events::{Open, ProblemKey, Recorded};
-use crate::namespace::clones::Cloning;
+use crate::events::{OpenProblem, ProblemKey, RecordedEvent};
+use crate::namespace::clones::PendingClone;
 use crate::namespace::ledger::books::Charge;
 use crate::namespace::trash::{TrashKey, Trashed};
 use crate::namespace::unnamed::UnnamedReason;
 use crate::sharing::changes::RecentChanges;
 use crate::sharing::delegations::DelegationHolder;
 use crate::sharing::locks::{Claim, Holder, LockTables};
-use crate::sharing::overwriting::Mark;
-use crate::snapshots::table::{Forking, Snapshot, SnapshotHead, SnapshotTables, Snapshots};
+use crate::sharing::overwriting::OverwritePeriod;
+use crate::snapshots::table::{PendingFork, Snapshot, SnapshotHead, SnapshotTables, Snapshots};
 use crate::stores::AcceptedSize;
 use crate::tree::Tree;
 use crate::tree::inode::Extra;
@@ -102,37 +102,37 @@ enum Part {
     Clients(Vec<(ClientId, exactly_once::ClientAnswers)>),
     Trash(Vec<((u64, FileId), Trashed)>),
     Unnamed(Vec<(FileId, (u64, UnnamedReason))>),
-    Orders(Vec<((StoreId, ChunkHandle), (Epoch, SessionId))>),
+    UnconfirmedRemovals(Vec<((StoreId, ChunkHandle), (Epoch, SessionId))>),
     Deletions(Vec<((StoreId, ChunkHandle), Epoch)>),
     Repairs(Vec<(ChunkHandle, Repair)>),
     NextAttempt(u64),
-    Stale(Vec<((ChunkHandle, StoreId), ())>),
+    OldCopies(Vec<((ChunkHandle, StoreId), ())>),
     Draining(Vec<(ServerId, ())>),
     Moving(Vec<(ChunkHandle, StoreId)>),
     FilePolicies(Vec<(u32, Policy)>),
     /// A snapshot, the latest first. Its tree is encoded as the difference to the tree before it, which is
     /// the live one for the first snapshot. The `Other...` parts that follow contain this difference.
     Snapshot(u64, SnapshotHead),
-    OtherInodes(Vec<(FileId, Option<Inode>)>),
-    OtherDentries(Vec<(DirectoryAndName, Option<FileId>)>),
-    OtherPolicies(Vec<(FileId, Option<Policy>)>),
+    InodesDiff(Vec<(FileId, Option<Inode>)>),
+    DentriesDiff(Vec<(DirectoryAndName, Option<FileId>)>),
+    PoliciesDiff(Vec<(FileId, Option<Policy>)>),
     NextSnapshot(u64),
-    Kept(Vec<((u64, ChunkHandle), ())>),
+    KeptChunks(Vec<((u64, ChunkHandle), ())>),
     Forks(Vec<((ChunkHandle, u64), ChunkHandle)>),
-    Forking(Vec<(ChunkHandle, Forking)>),
+    PendingFork(Vec<(ChunkHandle, PendingFork)>),
     ForkingAt(Vec<((ChunkHandle, StoreId), ())>),
     Maintained(Vec<(ServerId, u64)>),
-    GivenUp(Vec<(StoreId, ())>),
-    EmptiedNs(u64),
+    DeclaredLost(Vec<(StoreId, ())>),
+    TrashEmptiedNs(u64),
     Totals(Vec<(FileId, Totals)>),
-    OtherTotals(Vec<(FileId, Option<Totals>)>),
+    TotalsDiff(Vec<(FileId, Option<Totals>)>),
     Quotas(Vec<(FileId, Quota)>),
     Extra(FileId, Arc<Extra>),
-    OtherExtra(FileId, Option<Arc<Extra>>),
-    Holders(Vec<(ClientId, Holder)>),
+    ExtraDiff(FileId, Option<Arc<Extra>>),
+    LockHolders(Vec<(ClientId, Holder)>),
     Claims(Vec<((Lockable, ClientId), Claim)>),
-    Contended(Vec<(Lockable, u64)>),
-    Clones(Vec<(ChunkHandle, Cloning)>),
+    ContendedLocks(Vec<(Lockable, u64)>),
+    Clones(Vec<(ChunkHandle, PendingClone)>),
     Rules(u16),
     /// Missing before `Feature::StoreDetails`, because earlier builds cannot decode it.
     StoreDetails(Vec<(StoreId, StoreDetails)>),
@@ -159,13 +159,13 @@ enum Part {
     Delegations(Vec<(FileId, ClientId)>),
     ContendedDirectories(Vec<(FileId, u64)>),
     /// `Metadata::overwriting`. Empty before `Feature::Overwriting`, because earlier builds cannot decode it.
-    Overwriting(Vec<(FileId, Mark)>),
+    Overwriting(Vec<(FileId, OverwritePeriod)>),
     /// Empty before `Feature::Objects`, like the next one, because earlier builds cannot decode them.
     S3Keys(Vec<(ClientNumber, S3KeyRecord)>),
     Gateways(Vec<(ClientNumber, ())>),
     /// `Tree::tags`. Empty before `Feature::Objects`, because earlier builds cannot decode these parts.
     Tags(Vec<(FileId, ContentTag)>),
-    OtherTags(Vec<(FileId, Option<ContentTag>)>),
+    TagsDiff(Vec<(FileId, Option<ContentTag>)>),
     /// Some bytes of another part that is longer than `PART_BYTES_MAX`. Earlier builds can decode neither.
     Fragment {
         bytes: Vec<u8>,
@@ -194,9 +194,9 @@ enum Part {
     ColdPolicies(Vec<(FileId, ColdPolicy)>),
     DataTimes(Vec<(FileId, u32)>),
     /// Empty before `Feature::Events`, like the next two, because earlier builds cannot decode them.
-    Events(Vec<Recorded>),
-    OpenProblems(Vec<(ProblemKey, Open)>),
-    Minutes(Vec<(i64, Minute)>),
+    Events(Vec<RecordedEvent>),
+    OpenProblems(Vec<(ProblemKey, OpenProblem)>),
+    LoadHistory(Vec<(i64, Minute)>),
     /// Empty before `Feature::MasterMaintenance`, because earlier builds cannot decode it.
     MaintainedMasters(Vec<(u64, u64)>),
 }
@@ -250,11 +250,11 @@ impl Metadata {
         }
         parts(all(self.trash.entries()), Part::Trash, &mut out)?;
         parts(self.unnamed.iter(), Part::Unnamed, &mut out)?;
-        parts(all(&removals.unconfirmed), Part::Orders, &mut out)?;
+        parts(all(&removals.unconfirmed), Part::UnconfirmedRemovals, &mut out)?;
         parts(all(&removals.deletions), Part::Deletions, &mut out)?;
         parts(all(&repairs.repairs), Part::Repairs, &mut out)?;
         out(Part::NextAttempt(repairs.next_attempt))?;
-        parts(all(&removals.old_copies), Part::Stale, &mut out)?;
+        parts(all(&removals.old_copies), Part::OldCopies, &mut out)?;
         parts(all(&stores.draining), Part::Draining, &mut out)?;
         parts(all(&repairs.moves), Part::Moving, &mut out)?;
         out(Part::NextSnapshot(snapshots.next_snapshot))?;
@@ -262,32 +262,32 @@ impl Metadata {
         for (number, snapshot) in snapshots.snapshots.iter().rev() {
             out(Part::Snapshot(*number, snapshot.head.clone()))?;
             let tree = &snapshot.tree;
-            let inodes = tree.inodes().unlike(base.inodes()).map(|(id, inode)| (id, inode.cloned()));
-            owned_parts(inodes, Part::OtherInodes, &mut out)?;
-            let dentries = unlike(tree.dentries(), base.dentries());
+            let inodes = tree.inodes().diff_from(base.inodes()).map(|(id, inode)| (id, inode.cloned()));
+            owned_parts(inodes, Part::InodesDiff, &mut out)?;
+            let dentries = diff_from(tree.dentries(), base.dentries());
             let dentries = dentries.map(|((dir, name), child)| ((dir, name.bytes().to_vec()), child));
-            owned_parts(dentries, Part::OtherDentries, &mut out)?;
-            owned_parts(unlike(tree.policies(), base.policies()), Part::OtherPolicies, &mut out)?;
-            owned_parts(unlike(tree.totals(), base.totals()), Part::OtherTotals, &mut out)?;
-            owned_parts(tree.tags().unlike(base.tags()), Part::OtherTags, &mut out)?;
-            for (id, extra) in unlike(tree.extras(), base.extras()) {
-                out(Part::OtherExtra(id, extra))?;
+            owned_parts(dentries, Part::DentriesDiff, &mut out)?;
+            owned_parts(diff_from(tree.policies(), base.policies()), Part::PoliciesDiff, &mut out)?;
+            owned_parts(diff_from(tree.totals(), base.totals()), Part::TotalsDiff, &mut out)?;
+            owned_parts(tree.tags().diff_from(base.tags()), Part::TagsDiff, &mut out)?;
+            for (id, extra) in diff_from(tree.extras(), base.extras()) {
+                out(Part::ExtraDiff(id, extra))?;
             }
             base = tree;
         }
-        parts(all(&snapshots.kept), Part::Kept, &mut out)?;
+        parts(all(&snapshots.kept), Part::KeptChunks, &mut out)?;
         parts(all(&snapshots.forks), Part::Forks, &mut out)?;
-        parts(all(&snapshots.forking), Part::Forking, &mut out)?;
+        parts(all(&snapshots.forking), Part::PendingFork, &mut out)?;
         parts(all(&snapshots.forking_at), Part::ForkingAt, &mut out)?;
         parts(all(&stores.maintained), Part::Maintained, &mut out)?;
-        parts(all(&stores.declared_lost), Part::GivenUp, &mut out)?;
-        out(Part::EmptiedNs(self.trash.emptied_ns()))?;
-        parts(all(&locks.holders), Part::Holders, &mut out)?;
+        parts(all(&stores.declared_lost), Part::DeclaredLost, &mut out)?;
+        out(Part::TrashEmptiedNs(self.trash.emptied_ns()))?;
+        parts(all(&locks.holders), Part::LockHolders, &mut out)?;
         for claim in &locks.claims {
             // One delegation per part, because it may have many ranges.
             out(Part::Claims(vec![(*claim.0, claim.1.clone())]))?;
         }
-        parts(all(&locks.contended), Part::Contended, &mut out)?;
+        parts(all(&locks.contended), Part::ContendedLocks, &mut out)?;
         parts(all(&self.clones), Part::Clones, &mut out)?;
         parts(all(&stores.details), Part::StoreDetails, &mut out)?;
         let access = &self.access;
@@ -327,7 +327,7 @@ impl Metadata {
         owned_parts(self.tree.data_times().iter(), Part::DataTimes, &mut out)?;
         owned_parts(self.events.recorded(), Part::Events, &mut out)?;
         parts(all(self.events.open()), Part::OpenProblems, &mut out)?;
-        parts(all(self.load_history.all()), Part::Minutes, &mut out)?;
+        parts(all(self.load_history.all()), Part::LoadHistory, &mut out)?;
         parts(all(&stores.maintained_masters), Part::MaintainedMasters, &mut out)?;
         stores.accepted_size.map(Part::AcceptedSize).map_or(Ok(()), &mut out)
     }
@@ -339,7 +339,7 @@ impl Metadata {
         let (mut chunks, mut stores) = (state.chunks.tables().clone(), state.stores.tables().clone());
         let (mut repairs, mut snapshots) = (state.repairs.tables().clone(), state.snapshots.tables().clone());
         let (mut removals, mut locks) = (RemovalTables::default(), LockTables::default());
-        let mut headed = false;
+        let mut has_head = false;
         // Policies that inodes refer to, in all trees. Snapshots are encoded as differences, so this does not
         // visit every inode of every tree.
         let mut policies = BTreeSet::new();
@@ -357,7 +357,7 @@ impl Metadata {
                 Part::Fragment { .. } => return Err(Code::BadBody),
                 Part::Head(head) if head.version != Version::V2 as u16 => return Err(Code::UnknownVersion),
                 Part::Head(head) => {
-                    headed = true;
+                    has_head = true;
                     state.clock_ns = head.clock_ns;
                     state.generation = head.generation;
                     state.applied = head.applied;
@@ -402,12 +402,12 @@ impl Metadata {
                     list.into_iter().for_each(|(key, quota)| state.trash.set_quota(key, Some(quota)))
                 }
                 Part::Extra(id, extra) => state.tree.restore_extra(id, Some(extra)),
-                Part::OtherExtra(id, extra) => tree_of(&mut snapshots, latest)?.restore_extra(id, extra),
-                Part::Orders(list) => removals.unconfirmed.extend(list),
+                Part::ExtraDiff(id, extra) => tree_of(&mut snapshots, latest)?.restore_extra(id, extra),
+                Part::UnconfirmedRemovals(list) => removals.unconfirmed.extend(list),
                 Part::Deletions(list) => removals.deletions.extend(list),
                 Part::Repairs(list) => repairs.repairs.extend(list),
                 Part::NextAttempt(next) => repairs.next_attempt = next,
-                Part::Stale(list) => removals.old_copies.extend(list),
+                Part::OldCopies(list) => removals.old_copies.extend(list),
                 Part::Draining(list) => stores.draining.extend(list),
                 Part::Moving(list) => repairs.moves.extend(list),
                 Part::FilePolicies(list) => {
@@ -420,30 +420,30 @@ impl Metadata {
                     snapshots.snapshots.insert(number, snapshot);
                     latest = Some(number);
                 }
-                Part::OtherInodes(list) => {
+                Part::InodesDiff(list) => {
                     list.iter().flat_map(|(_, inode)| inode).for_each(&mut name_policy);
                     tree_of(&mut snapshots, latest)?.restore_inodes(list);
                 }
-                Part::OtherDentries(list) => tree_of(&mut snapshots, latest)?.restore_dentries(list),
-                Part::OtherPolicies(list) => tree_of(&mut snapshots, latest)?.restore_policies(list),
+                Part::DentriesDiff(list) => tree_of(&mut snapshots, latest)?.restore_dentries(list),
+                Part::PoliciesDiff(list) => tree_of(&mut snapshots, latest)?.restore_policies(list),
                 Part::Totals(list) => state.tree.restore_totals(as_diff(list)),
-                Part::OtherTotals(list) => tree_of(&mut snapshots, latest)?.restore_totals(list),
+                Part::TotalsDiff(list) => tree_of(&mut snapshots, latest)?.restore_totals(list),
                 Part::Quotas(list) => state.quotas.extend(list),
-                Part::Kept(list) => snapshots.kept.extend(list),
+                Part::KeptChunks(list) => snapshots.kept.extend(list),
                 Part::Forks(list) => snapshots.forks.extend(list),
-                Part::Forking(list) => snapshots.forking.extend(list),
+                Part::PendingFork(list) => snapshots.forking.extend(list),
                 Part::ForkingAt(list) => snapshots.forking_at.extend(list),
                 Part::Maintained(list) => stores.maintained.extend(list),
                 Part::AcceptedSize(size) => stores.accepted_size = Some(size),
-                Part::GivenUp(list) => stores.declared_lost.extend(list),
-                Part::EmptiedNs(ns) => state.trash.empty_before(ns),
-                Part::Holders(list) => locks.holders.extend(list),
+                Part::DeclaredLost(list) => stores.declared_lost.extend(list),
+                Part::TrashEmptiedNs(ns) => state.trash.empty_before(ns),
+                Part::LockHolders(list) => locks.holders.extend(list),
                 Part::Claims(list) => locks.claims.extend(list),
                 Part::Fences(list) => {
                     let fences = Arc::make_mut(&mut locks.fences);
                     list.into_iter().for_each(|(number, last)| fences.restore(Fence { number, last }));
                 }
-                Part::Contended(list) => locks.contended.extend(list),
+                Part::ContendedLocks(list) => locks.contended.extend(list),
                 Part::Clones(list) => state.clones.extend(list),
                 Part::MaintainedMasters(list) => stores.maintained_masters.extend(list),
                 Part::StoreLabels(list) => stores.labels.extend(list),
@@ -451,7 +451,7 @@ impl Metadata {
                 Part::DataTimes(list) => state.tree.restore_data_times(list),
                 Part::Events(list) => list.into_iter().for_each(|recorded| state.events.put(recorded)),
                 Part::OpenProblems(list) => state.events.restore_open(list),
-                Part::Minutes(list) => state.load_history.restore(list),
+                Part::LoadHistory(list) => state.load_history.restore(list),
                 Part::StoreDetails(list) => stores.details.extend(list),
                 Part::StorePositions(list) => stores.positions.extend(list),
                 Part::Access(version, authorities, next_client) => {
@@ -483,7 +483,7 @@ impl Metadata {
                     list.into_iter().for_each(|(id, ())| state.access.history_keepers.add(id))
                 }
                 Part::Tags(list) => list.into_iter().for_each(|(id, tag)| state.tree.set_tag(id, Some(tag))),
-                Part::OtherTags(list) => {
+                Part::TagsDiff(list) => {
                     let tree = tree_of(&mut snapshots, latest)?;
                     list.into_iter().for_each(|(id, tag)| tree.set_tag(id, tag));
                 }
@@ -495,7 +495,7 @@ impl Metadata {
         let sound = chunks.is_sound()
             && state.jobs.keys().all(|handle| chunks.chunks.contains_key(handle))
             && policies.iter().all(|policy| state.file_policies.contains_key(policy));
-        if !headed || !sound || !fragments.is_empty() {
+        if !has_head || !sound || !fragments.is_empty() {
             return Err(Code::BadBody);
         }
         (state.chunks, state.stores) = (Chunks::restore(chunks), Stores::restore(stores));
@@ -519,7 +519,7 @@ fn all<K: Ord + Clone, V: Clone>(map: &OrdMap<K, V>) -> impl Iterator<Item = (K,
 }
 
 /// The changes that turn `other` into `this`: values to insert, and keys to remove.
-fn unlike<'a, K: Ord + Clone, V: PartialEq + Clone>(
+fn diff_from<'a, K: Ord + Clone, V: PartialEq + Clone>(
     this: &'a OrdMap<K, V>,
     other: &'a OrdMap<K, V>,
 ) -> impl Iterator<Item = (K, Option<V>)> + 'a {

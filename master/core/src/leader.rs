@@ -37,7 +37,7 @@ pub use renewals::{Heartbeat, Renewed};
 pub use repairs::{NextRepair, QueuedChunk, RepairTimes, Repairs};
 pub use reports::{CorruptionReport, Judgement, ReplicaReport};
 pub use stops::Stops;
-pub use strip_requests::StripNews;
+pub use strip_requests::StoreObservations;
 pub use suspicions::{PROPOSAL_LIMIT, Suspicions};
 
 use common::limits::ORPHAN_MS;
@@ -64,7 +64,7 @@ pub struct Leadership {
     /// When each client with lock delegations last contacted this leader.
     holders: BTreeMap<ClientId, Time>,
     failed_jobs: strip_requests::FailedJobs,
-    awaited: reports::AwaitedChunks,
+    awaited: reports::BlockedChunks,
 }
 
 impl Default for Leadership {
@@ -87,7 +87,7 @@ impl Leadership {
             expiry: ExpiryClock::default(),
             holders: BTreeMap::new(),
             failed_jobs: strip_requests::FailedJobs::default(),
-            awaited: reports::AwaitedChunks::default(),
+            awaited: reports::BlockedChunks::default(),
         }
     }
 

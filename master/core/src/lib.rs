@@ -47,7 +47,7 @@ pub use requests::command::{
     Reply,
 };
 pub use requests::{
-    Answerer, Asker, DelegationConflict, Description, Limits, Need, describe, describe_mutation,
+    Answerer, DelegationConflict, Description, Limits, Need, Requester, describe, describe_mutation,
 };
 pub use sharing::cached_places::{CachedPlace, Found, PlaceKind};
 pub use sharing::locks::{LockConflict, Locks};
@@ -120,7 +120,7 @@ pub struct Metadata {
     cold_policies: OrdMap<FileId, ColdPolicy>,
     snapshots: Snapshots,
     /// Unfinished clones, by the handle of the fork.
-    clones: OrdMap<ChunkHandle, namespace::clones::Cloning>,
+    clones: OrdMap<ChunkHandle, namespace::clones::PendingClone>,
     clients: answers::exactly_once::Clients,
     locks: Locks,
     delegations: sharing::delegations::Delegations,
@@ -206,7 +206,7 @@ impl Metadata {
         // No two entries have the same time.
         self.clock_ns = (self.clock_ns + 1).max(entry.stamp_ns);
         let next = self.next_file;
-        self.tree.record_data_times(self.does_age_matter());
+        self.tree.record_data_times(self.has_age_policies());
         if self.end_overwriting() {
             self.remember_changes(Some(requests::command::NO_CLIENT), next);
         }

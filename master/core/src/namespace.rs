@@ -34,7 +34,7 @@ use unnamed::UnnamedReason;
 pub(crate) enum ReplacedFile {
     /// The file is deleted once no client has it open. Programs save files by renaming, which would flood the
     /// trash.
-    Goes,
+    Discarded,
     /// The file goes into the trash, because a user's command replaced it.
     ToTrash,
 }
@@ -118,7 +118,7 @@ impl Metadata {
                 Ok(self.attr_and_chunk(self.attr(id)))
             }
             Mutation::Rename { from, to, replace } => {
-                self.rename(None, from, to, replace.then_some(ReplacedFile::Goes), now)
+                self.rename(None, from, to, replace.then_some(ReplacedFile::Discarded), now)
             }
             Mutation::Replace { from, to } => self.rename(None, from, to, Some(ReplacedFile::ToTrash), now),
             Mutation::Unlink { path, recursive, only } => self.unlink(None, path, *recursive, *only, now),
@@ -138,7 +138,7 @@ impl Metadata {
             Mutation::Exchange { a, b } => self.exchange(None, a, b, now),
             Mutation::ByUser { user, change } => match change {
                 NameChange::Rename { from, to, replace } => {
-                    self.rename(Some(*user), from, to, replace.then_some(ReplacedFile::Goes), now)
+                    self.rename(Some(*user), from, to, replace.then_some(ReplacedFile::Discarded), now)
                 }
                 NameChange::Unlink { path, only } => self.unlink(Some(*user), path, false, *only, now),
                 NameChange::Exchange { a, b } => self.exchange(Some(*user), a, b, now),
@@ -155,7 +155,7 @@ impl Metadata {
             }
             Mutation::ReportWrites { files } => {
                 for report in files {
-                    self.written(report, sender, now);
+                    self.apply_write_report(report, sender, now);
                 }
                 Ok(MasterReply::Done)
             }
@@ -330,9 +330,9 @@ impl Metadata {
             // Two names of the same file: POSIX requires that both stay.
             return Ok(MasterReply::Attr(self.attr(id)));
         }
-        self.tree.refuse_others(user, from_parent, id, from)?;
+        self.tree.check_sticky_bit(user, from_parent, id, from)?;
         if let Some(old) = old {
-            self.tree.refuse_others(user, to_parent, old, to)?;
+            self.tree.check_sticky_bit(user, to_parent, old, to)?;
         }
         let minus = old.map_or(Totals::NOTHING, |old| self.cost(old));
         // `count_links` checks the quotas for a file with several names.
@@ -366,8 +366,8 @@ impl Metadata {
         if one == other {
             return Ok(MasterReply::Done);
         }
-        self.tree.refuse_others(user, one_parent, one, a)?;
-        self.tree.refuse_others(user, other_parent, other, b)?;
+        self.tree.check_sticky_bit(user, one_parent, one, a)?;
+        self.tree.check_sticky_bit(user, other_parent, other, b)?;
         self.tree.refuse_into_itself(one, other_parent, b)?;
         self.tree.refuse_into_itself(other, one_parent, a)?;
         let weights = [one, other].map(|id| self.cost(id));
@@ -393,7 +393,7 @@ impl Metadata {
             LINKS_MAX.. => return refuse(Code::TooManyLinks, from),
             _ => {}
         }
-        self.end_namelessness(id);
+        self.forget_unnamed(id);
         self.tree.link(parent, name, id, now);
         Ok(self.attr_and_chunk(self.attr(id)))
     }
@@ -438,7 +438,7 @@ impl Metadata {
         require_at(!route(path)?.names.is_empty(), Code::BadArgument, path)?;
         let (parent, name) = self.parent_of(path, false, now)?;
         let id = or_not_found(self.tree.child(parent, &name), path)?;
-        self.tree.refuse_others(user, parent, id, path)?;
+        self.tree.check_sticky_bit(user, parent, id, path)?;
         match (&self.tree.inodes()[&id].body, only) {
             (Body::Directory { .. }, ExpectedKind::NoDirectory) => return refuse(Code::IsADirectory, path),
             (Body::Directory { entries: 1.., .. }, _) if !recursive => return refuse(Code::NotEmpty, path),

@@ -24,7 +24,7 @@ use crate::tree::{or_not_found, refuse};
 use crate::{Answer, Limits, Metadata};
 use common::wire::objects::{Condition, Object, ObjectInfo, StatObject, Version};
 use common::{Code, FileId};
-use place::{Intent, Place};
+use place::{Intent, ResolvedKey};
 
 /// The beginning of the names of an object's extended attributes.
 const ATTRIBUTE_PREFIX: &[u8] = b"user.s3.";
@@ -37,10 +37,11 @@ impl Metadata {
             ([], false) => self.visible_directory(&bucket)?,
             ([], true) => {
                 bucket.permits(Intent::Write, &[], b"")?;
-                self.reach(&bucket, &[], b"")?[0]
+                self.walk_within_limits(&bucket, &[], b"")?[0]
             }
             (key, to_write) => {
-                let place = self.place(&bucket, key, if to_write { Intent::Write } else { Intent::Read })?;
+                let place =
+                    self.resolve_key(&bucket, key, if to_write { Intent::Write } else { Intent::Read })?;
                 or_not_found(self.object_at(&place), key)?
             }
         };
@@ -84,8 +85,8 @@ impl Metadata {
     }
 
     /// The object that currently exists at a resolved key.
-    fn object_at(&self, place: &Place) -> Option<FileId> {
-        let is_object = |id: &FileId| match place.is_of_directory {
+    fn object_at(&self, place: &ResolvedKey) -> Option<FileId> {
+        let is_object = |id: &FileId| match place.ends_with_slash {
             true => self.is_directory_key(*id),
             false => self.is_file(*id),
         };
@@ -95,7 +96,7 @@ impl Metadata {
     /// What a listing says about a file or directory that exists.
     fn object_info(&self, id: FileId) -> ObjectInfo {
         let inode = self.inode(id).expect("the caller found it");
-        let length = match (&inode.body, self.open_in(id.snapshot_and_file().0, inode)) {
+        let length = match (&inode.body, self.open_chunk_in(id.snapshot_and_file().0, inode)) {
             (Body::File(file), Some((_, chunk))) => {
                 file.length() - file.parts().last().map_or(0, |part| part.length) + chunk.length
             }
@@ -110,7 +111,7 @@ impl Metadata {
     }
 
     /// Refuses a change if the object with its key is not the expected one.
-    fn meets(&self, condition: Condition, object: Option<FileId>, key: &[u8]) -> Answer<()> {
+    fn check_object_condition(&self, condition: Condition, object: Option<FileId>, key: &[u8]) -> Answer<()> {
         match (condition, object) {
             (Condition::Any, _) | (Condition::Absent, None) => Ok(()),
             (Condition::Is(_), None) => refuse(Code::NotFound, key),

@@ -86,7 +86,7 @@ pub enum Step {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
     /// A copy or a job of this chunk is in progress.
-    Begun,
+    InProgress,
     /// Other copies have to end first.
     Busy,
     /// One of the chunk's stores is down, but not yet considered dead.
@@ -102,9 +102,9 @@ pub enum Reason {
     /// No store can take a missing strip.
     NoServerForStrip,
     /// No store can take a replica or strip without becoming nearly full.
-    NoRoom,
+    NoSpace,
     /// No store within the chunk's label has enough space.
-    NoRoomInLabel,
+    NoSpaceInLabel,
     /// The only possible targets are in racks that already hold their share of the chunk.
     NoRack,
     /// The masters would refuse the step with this code.
@@ -115,7 +115,7 @@ impl Reason {
     /// The explanation that `cairn admin repair` shows.
     pub fn text(self) -> &'static str {
         match self {
-            Reason::Begun => "",
+            Reason::InProgress => "",
             Reason::Busy => COPIES_FIRST,
             Reason::ReplicaDown => REPLICA_DOWN,
             Reason::OldCopyDown => OLD_COPY_DOWN,
@@ -123,10 +123,10 @@ impl Reason {
             Reason::FewStrips => "too few strips are live: a server that has one must be started",
             Reason::RebuildFailed => "its last rebuild found too many strips damaged, or a full disk",
             Reason::NoServerForStrip => "no server without a strip of this chunk is up and has space",
-            Reason::NoRoom => {
+            Reason::NoSpace => {
                 "no other server is up and could take it without becoming nearly full; add a server or a disk"
             }
-            Reason::NoRoomInLabel => {
+            Reason::NoSpaceInLabel => {
                 "no other server within its label is up and could take it without becoming nearly full; add one, or change the label with `cairn admin policy`"
             }
             Reason::NoRack => {
@@ -137,8 +137,8 @@ impl Reason {
     }
 
     /// Whether the step will be possible as soon as copies in progress have ended.
-    pub fn is_brief(self) -> bool {
-        matches!(self, Reason::Begun | Reason::Busy)
+    pub fn is_transient(self) -> bool {
+        matches!(self, Reason::InProgress | Reason::Busy)
     }
 }
 
@@ -161,7 +161,7 @@ pub struct Planner<'a> {
 
 /// A chunk under examination, with its stores and the label that its policy demands.
 #[derive(Clone, Copy)]
-struct Case<'a> {
+struct ChunkPlanner<'a> {
     state: &'a Metadata,
     stores: &'a StoreView,
     handle: ChunkHandle,
@@ -176,12 +176,12 @@ impl<'a> Planner<'a> {
         Planner { state, stores }
     }
 
-    fn case(self, handle: ChunkHandle) -> Option<Case<'a>> {
+    fn case(self, handle: ChunkHandle) -> Option<ChunkPlanner<'a>> {
         let Planner { state, stores } = self;
         let chunk = state.chunk(handle)?;
         let (holders, label) =
             (state.chunks.holders(chunk), state.wanted_label(handle, chunk, stores.wall_ns()));
-        Some(Case { state, stores, handle, chunk, holders, label })
+        Some(ChunkPlanner { state, stores, handle, chunk, holders, label })
     }
 
     /// The most urgent flaw of a chunk. Unlike `plan`, this does not search the stores, so a chunk can be `Unbalanced`
@@ -197,7 +197,7 @@ impl<'a> Planner<'a> {
         for flaw in case.flaws() {
             match case.step(flaw, salt) {
                 Ok(step) => return Plan::Step(flaw, step),
-                Err(reason) if reason.is_brief() => return Plan::Blocked(flaw, reason),
+                Err(reason) if reason.is_transient() => return Plan::Blocked(flaw, reason),
                 // The stores are as even as the rules for this chunk allow.
                 Err(_) if flaw == Flaw::Unbalanced => {}
                 // The health report shows crowded racks anyway, so a blocked label move is the more useful
@@ -225,7 +225,7 @@ fn flaws_of_set(holders: Holders, stores: &StoreView) -> impl Iterator<Item = Fl
         .filter_map(|(has_it, flaw)| has_it.then_some(flaw))
 }
 
-impl Case<'_> {
+impl ChunkPlanner<'_> {
     /// All flaws, the most urgent first.
     fn flaws(self) -> impl Iterator<Item = Flaw> {
         // A marked replica may be corrupt, so it counts as missing.
@@ -266,11 +266,11 @@ impl Case<'_> {
     fn is_crowded(self) -> bool {
         let spread = self.spread(self.members());
         let filled = if self.holders.replicas().is_empty() { 1 } else { spread.racks };
-        spread.can_be_wider(|| self.stores.racks_in_use(self.label) > filled)
+        spread.can_improve(|| self.stores.racks_in_use(self.label) > filled)
     }
 
     /// The size of one replica or strip of the chunk.
     fn bytes(self) -> u64 {
-        traffic::bytes_on_each(self.state, self.handle, self.chunk)
+        traffic::bytes_per_store(self.state, self.handle, self.chunk)
     }
 }

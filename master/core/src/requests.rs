@@ -25,12 +25,12 @@ pub(crate) mod keys;
 mod mutations;
 mod others;
 
-pub(crate) use callers::Replaced;
-pub use callers::{Asker, DelegationConflict, Limits, Need};
+pub(crate) use callers::RewrittenPaths;
+pub use callers::{DelegationConflict, Limits, Need, Requester};
 pub use mutations::describe_mutation;
 pub use others::describe;
 
-use crate::sharing::cached_places::Places;
+use crate::sharing::cached_places::AffectedPlaces;
 use crate::tree::refuse;
 use crate::{Answer, Metadata, require};
 use common::limits::{NAME_BYTES_MAX, PATH_BYTES_MAX};
@@ -85,29 +85,29 @@ pub enum Answerer {
 /// A path in a request. A change is refused if one of its paths leads into a snapshot.
 pub(crate) struct UsedPath<'a> {
     pub path: Cow<'a, [u8]>,
-    pub how: Use,
+    pub how: PathUse,
     /// Whether missing directories are created. They are removed again if the change is refused.
     pub makes_parents: bool,
 }
 
-/// How a request uses a path. All but `Imitates` conflict with the delegation of a directory that the path
+/// How a request uses a path. All but `ReadsPolicy` conflict with the delegation of a directory that the path
 /// leads through, or in which the file at the path has a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Use {
+pub(crate) enum PathUse {
     /// Only reads the policy that applies at the path.
-    Imitates,
+    ReadsPolicy,
     /// Looks the path up. The attributes of a directory may be slightly stale.
-    Looks,
+    LooksUp,
     /// Lists the directory, or changes a setting of it that mounts do not cache.
-    Enters,
-    /// Like `Enters`, for the whole tree below the path.
-    Covers,
+    ReadsDirectory,
+    /// Like `ReadsDirectory`, for the whole tree below the path.
+    ReadsTree,
     /// Changes the attributes of the inode.
-    Alters,
+    SetsAttributes,
     /// Changes an ACL, after which no client may create inodes in the directory under a delegation.
-    Guards,
+    SetsAcl,
     /// Creates the last name, but never replaces it. So a limited client may name its own root.
-    Ensures,
+    CreatesIfMissing,
     /// Creates the last name, or gives it to another file.
     Creates,
     /// Removes or replaces the last name, which may be an empty directory.
@@ -125,7 +125,7 @@ pub(crate) enum FileUse {
     /// Reads or locks the file, which may be in a snapshot.
     Reads,
     /// Changes the file, but nothing that a mount can have in its cache.
-    Prepares,
+    ChangesUncached,
     /// Changes the file's data, length or times.
     Writes,
 }
@@ -139,11 +139,11 @@ pub(crate) enum Limited {
     /// This function decides, and may rewrite the request to stay within the client's directory.
     Request(fn(&Metadata, &Limits, &mut MasterRequest) -> Answer<()>),
     /// Like `Request`, for a mutation.
-    Mutation(fn(&Metadata, &Limits, &mut Mutation, &mut Replaced) -> Answer<()>),
+    Mutation(fn(&Metadata, &Limits, &mut Mutation, &mut RewrittenPaths) -> Answer<()>),
 }
 
-type MoreConflicts<'a> = dyn Fn(&Metadata, Asker) -> Option<DelegationConflict> + Send + Sync + 'a;
-type MorePlaces<'a> = dyn Fn(&mut Places) + Send + Sync + 'a;
+type MoreConflicts<'a> = dyn Fn(&Metadata, Requester) -> Option<DelegationConflict> + Send + Sync + 'a;
+type MorePlaces<'a> = dyn Fn(&mut AffectedPlaces) + Send + Sync + 'a;
 
 impl<'a> Description<'a> {
     /// A request that names nothing, and that limited clients may not send. It is an event if it is for
@@ -167,7 +167,7 @@ impl<'a> Description<'a> {
     }
 
     /// Adds a path, which may be borrowed or computed.
-    fn path(self, path: impl Into<Cow<'a, [u8]>>, how: Use) -> Self {
+    fn path(self, path: impl Into<Cow<'a, [u8]>>, how: PathUse) -> Self {
         let path = path.into();
         let mut this = self.text(&path, PATH_BYTES_MAX);
         this.paths.push(UsedPath { path, how, makes_parents: false });
@@ -232,14 +232,14 @@ impl<'a> Description<'a> {
     /// `Metadata::conflict_at`. It runs after the paths are checked, and only if there are delegations.
     pub fn conflicts(
         self,
-        find: impl Fn(&Metadata, Asker) -> Option<DelegationConflict> + Send + Sync + 'a,
+        find: impl Fn(&Metadata, Requester) -> Option<DelegationConflict> + Send + Sync + 'a,
     ) -> Self {
         Description { more_conflicts: Some(Box::new(find)), ..self }
     }
 
     /// Sets a callback that adds cache entries to invalidate, beyond those of the request's paths, files and
     /// chunk.
-    fn drops(self, add: impl Fn(&mut Places) + Send + Sync + 'a) -> Self {
+    fn invalidates(self, add: impl Fn(&mut AffectedPlaces) + Send + Sync + 'a) -> Self {
         Description { more_places: Some(Box::new(add)), ..self }
     }
 

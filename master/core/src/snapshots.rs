@@ -146,7 +146,7 @@ impl Metadata {
     }
 
     /// The present state of the last chunk of a file that is open, or was when a snapshot was taken.
-    pub(crate) fn open_in(&self, number: u64, inode: &Inode) -> Option<(ChunkHandle, &Chunk)> {
+    pub(crate) fn open_chunk_in(&self, number: u64, inode: &Inode) -> Option<(ChunkHandle, &Chunk)> {
         let Body::File(file) = &inode.body else { return None };
         let last = file.parts().last().filter(|_| inode.open)?;
         let handle = self.as_of(number, last.handle);
@@ -285,7 +285,7 @@ impl Metadata {
     pub(crate) fn sweep_snapshots(&mut self, budget: u32) {
         for _ in 0..budget {
             let Some((number, handle)) = self.snapshots.leftover() else { return };
-            if !self.snapshots.pass_on(number, handle, &self.chunks) {
+            if !self.snapshots.pass_to_older_snapshot(number, handle, &self.chunks) {
                 self.delete_chunk(handle);
             }
         }

@@ -48,7 +48,7 @@ impl Metadata {
     }
 
     /// Whether some policy depends on how old the data of files is.
-    pub(crate) fn does_age_matter(&self) -> bool {
+    pub(crate) fn has_age_policies(&self) -> bool {
         self.rules.has(Feature::Tiers) && !(self.cold_policies.is_empty() && self.erasure_policies.is_empty())
     }
 

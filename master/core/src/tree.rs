@@ -51,7 +51,7 @@ pub(crate) struct Tree {
     /// Inodes that the current log entry has changed, and whether they got or lost a name.
     changed: Vec<(FileId, bool)>,
     /// Unnamed inodes whose totals or extended attributes the current log entry has changed.
-    reweighed: Vec<FileId>,
+    resized_tops: Vec<FileId>,
 }
 
 /// The policy that applies where no directory sets another one.
@@ -108,7 +108,7 @@ impl Tree {
             data_times: DataTimes::new(),
             uploads: UploadIndex::default(),
             changed: vec![],
-            reweighed: vec![],
+            resized_tops: vec![],
         }
     }
 
@@ -144,7 +144,7 @@ impl Tree {
 
     /// Refuses to let an unprivileged user remove an entry of a directory with the sticky bit, unless the
     /// user owns the entry or the directory. Without `user`, nothing is refused. `path` is for the refusal.
-    pub fn refuse_others(&self, user: Option<u32>, dir: FileId, id: FileId, path: &[u8]) -> Answer<()> {
+    pub fn check_sticky_bit(&self, user: Option<u32>, dir: FileId, id: FileId, path: &[u8]) -> Answer<()> {
         let (of_dir, of_it) = (&self.inodes[&dir], &self.inodes[&id]);
         let is_sticky = of_dir.mode() & STICKY != 0;
         let may_remove = user.is_none_or(|user| !is_sticky || of_dir.uid == user || of_it.uid == user);
@@ -187,7 +187,7 @@ impl Tree {
         self.count_entry(parent, child, 1, now);
         let owning_dir = self.inodes[&child].parent;
         if owning_dir == NOWHERE {
-            self.settle(child, parent);
+            self.set_owning_directory(child, parent);
         } else {
             self.keep_data_time(child, now);
             self.change_extra(child, |extra| {
@@ -211,7 +211,7 @@ impl Tree {
         self.change(child, |inode| inode.on_change(now));
         self.changed.push((child, true));
         if self.names(child) == 1 {
-            self.settle(child, NOWHERE);
+            self.set_owning_directory(child, NOWHERE);
             return (child, false);
         }
         let owning_dir = self.inodes[&child].parent;
@@ -226,7 +226,7 @@ impl Tree {
             }
         });
         if heir != owning_dir {
-            self.settle(child, heir);
+            self.set_owning_directory(child, heir);
         }
         (child, true)
     }
@@ -269,23 +269,23 @@ impl Tree {
     }
 
     /// Makes `parent` the owning directory of an inode; with `NOWHERE`, it has none.
-    fn settle(&mut self, id: FileId, parent: FileId) {
-        self.count_in(id, parent);
+    fn set_owning_directory(&mut self, id: FileId, parent: FileId) {
+        self.move_usage_to(id, parent);
         self.changed.push((id, false));
     }
 
     /// Moves an inode's usage to another owning directory, without recording a change for the mounts' caches.
-    pub fn count_in(&mut self, id: FileId, parent: FileId) {
+    pub fn move_usage_to(&mut self, id: FileId, parent: FileId) {
         let (weight, attributes, before) =
             (self.weight(id), self.attribute_bytes(id), self.inodes[&id].parent);
         if before != NOWHERE {
-            self.weigh(before, weight, Totals::NOTHING);
-            self.weigh_attributes(before, attributes, 0);
+            self.update_totals(before, weight, Totals::NOTHING);
+            self.update_attribute_totals(before, attributes, 0);
         }
         self.inodes.get_mut(&id).expect("the inode exists").parent = parent;
         if parent != NOWHERE {
-            self.weigh(parent, Totals::NOTHING, weight);
-            self.weigh_attributes(parent, 0, attributes);
+            self.update_totals(parent, Totals::NOTHING, weight);
+            self.update_attribute_totals(parent, 0, attributes);
         }
     }
 
@@ -322,8 +322,8 @@ impl Tree {
         }
         if now != before {
             match self.inodes[&id].parent {
-                NOWHERE => self.on_weighed(&[id]),
-                parent => self.weigh_attributes(parent, before, now),
+                NOWHERE => self.note_resized_top(&[id]),
+                parent => self.update_attribute_totals(parent, before, now),
             }
         }
     }
@@ -340,7 +340,7 @@ impl Tree {
         self.on_data_changed(id);
         let parent = self.inodes[&id].parent;
         if parent != NOWHERE {
-            self.weigh(parent, before, self.weight(id));
+            self.update_totals(parent, before, self.weight(id));
         }
     }
 

@@ -11,7 +11,7 @@ impl Metadata {
     pub(crate) fn may_register(&self, register: &Register, by: Option<ServerId>) -> Answer<()> {
         match by {
             None if self.access.is_closed() => refuse(Code::NoRight, "a chunkserver needs a credential file"),
-            None => self.may_register_plain(register),
+            None => self.may_register_without_certificate(register),
             Some(by) => {
                 require_rules(self.rules, Feature::Certificates, "it")?;
                 require(self.access.servers.contains_key(&by), Code::CredentialRemoved, by)
@@ -20,7 +20,7 @@ impl Metadata {
     }
 
     /// In a permissive cluster, a chunkserver with a certificate must use it: nobody else may speak for it.
-    fn may_register_plain(&self, register: &Register) -> Answer<()> {
+    fn may_register_without_certificate(&self, register: &Register) -> Answer<()> {
         let of_store = self.stores.by_uuid(register.uuid).map(|(_, store)| store.server);
         let all = [of_store, self.stores.tables().servers.get(&register.server_uuid).copied()];
         let known = |id: &ServerId| {
@@ -58,7 +58,7 @@ impl Metadata {
     }
 
     /// A store in service whose chunkserver has no certificate.
-    pub(super) fn plain_store(&self) -> Option<StoreId> {
+    pub(super) fn store_without_certificate(&self) -> Option<StoreId> {
         let mut in_service = self.all_stores().filter(|(_, store)| store.session().is_some());
         in_service.find(|(_, store)| !self.access.servers.contains_key(&store.server)).map(|(id, _)| id)
     }

@@ -53,17 +53,18 @@ impl HistoryKeepers {
 
 /// The ways in which a name could be deleted permanently, bypassing the trash.
 #[derive(Clone, Copy)]
-struct Exposure {
+struct DeletionRisk {
     has_no_trash: bool,
     /// The trash is off here or further up, where one delete can take the whole tree.
     is_below_no_trash: bool,
     is_in_uploads: bool,
 }
 
-impl Exposure {
+impl DeletionRisk {
     /// The exposure of a trash entry: it may be restored to any directory with a trash, even if the trash is
     /// off in `/`.
-    const DELETED: Exposure = Exposure { has_no_trash: false, is_below_no_trash: true, is_in_uploads: false };
+    const DELETED: DeletionRisk =
+        DeletionRisk { has_no_trash: false, is_below_no_trash: true, is_in_uploads: false };
 }
 
 impl Access {
@@ -92,7 +93,7 @@ impl Metadata {
             refuse(Code::NoRight, why)
         };
         let others = "use the credential file of an administrator";
-        let moves = |from: Option<Exposure>, to: &[u8]| match from.zip(self.exposure(by, to)) {
+        let moves = |from: Option<DeletionRisk>, to: &[u8]| match from.zip(self.deletion_risk(by, to)) {
             Some((from, to))
                 if to.has_no_trash && !from.has_no_trash
                     || to.is_below_no_trash && !from.is_below_no_trash =>
@@ -105,7 +106,7 @@ impl Metadata {
             ),
             _ => Ok(()),
         };
-        let at = |path: &[u8]| self.exposure(by, path);
+        let at = |path: &[u8]| self.deletion_risk(by, path);
         let has_snapshots = |path: &[u8]| {
             let id = self.tree.resolve(path).ok();
             let directory = id.filter(|id| self.tree.is_directory(*id) && self.is_within(by.root, *id));
@@ -133,7 +134,7 @@ impl Metadata {
             Mutation::Exchange { a, b } | Mutation::ByUser { change: NameChange::Exchange { a, b }, .. } => {
                 renames(a, b).and_then(|()| renames(b, a))
             }
-            Mutation::Undelete { to, .. } if moves(Some(Exposure::DELETED), to).is_err() => {
+            Mutation::Undelete { to, .. } if moves(Some(DeletionRisk::DELETED), to).is_err() => {
                 cannot("restore anything to where deletes are final", "name a directory whose trash is on")
             }
             Mutation::PutObject(put) => {
@@ -151,7 +152,7 @@ impl Metadata {
 
     /// How the last name of a path, existing or not, could be deleted permanently. `None` if the path is
     /// invalid or leaves the client's directory, for which the change is refused anyway.
-    fn exposure(&self, by: &Limits, path: &[u8]) -> Option<Exposure> {
+    fn deletion_risk(&self, by: &Limits, path: &[u8]) -> Option<DeletionRisk> {
         let Route { from, names } = Route::of(path).ok()?;
         let directories = &names[..names.len().saturating_sub(1)];
         let found = directories.iter().try_fold(from, |at, name| self.tree.child(at, name).ok_or(at));
@@ -160,7 +161,7 @@ impl Metadata {
         let is_uploads = |(child, parent): (FileId, FileId)| self.tree.child(parent, uploads) == Some(child);
         let mut upwards = self.tree.upwards(deepest).zip(self.tree.above(deepest));
         let is_off = |at: FileId| self.tree.policies().get(&at).is_some_and(|own| own.trash == Some(false));
-        self.is_within(by.root, deepest).then(|| Exposure {
+        self.is_within(by.root, deepest).then(|| DeletionRisk {
             has_no_trash: self.tree.policy_of(deepest).trash == Some(false),
             is_below_no_trash: is_off(deepest) || self.tree.above(deepest).any(is_off),
             is_in_uploads: names.contains(&uploads) || upwards.any(is_uploads),

@@ -7,10 +7,10 @@ use common::wire::client_master::MasterReply;
 use common::{ClientNumber, Code, Feature, Principal, PublicKey};
 
 /// How long a join token is valid, in nanoseconds of the log's time.
-const TOKEN_NS: u64 = 3600 * 1_000_000_000;
+const TOKEN_LIFETIME_NS: u64 = 3600 * 1_000_000_000;
 /// A token that admits masters does so until the cluster has this many, or one more than it had when the
 /// token was made.
-const MASTERS: u64 = 3;
+const MASTERS_DEFAULT: u64 = 3;
 /// Maximum number of valid join tokens.
 const TOKENS_MAX: usize = 1024;
 
@@ -81,8 +81,9 @@ impl Access {
         if self.tokens.len() >= TOKENS_MAX && !self.tokens.contains_key(&hash) {
             return refuse(Code::Busy, "too many join tokens were made within an hour");
         }
-        let more = MASTERS.max(self.masters.len() as u64 + 1);
-        let token = Token { masters_below: if masters { more } else { 0 }, until_ns: now + TOKEN_NS };
+        let more = MASTERS_DEFAULT.max(self.masters.len() as u64 + 1);
+        let token =
+            Token { masters_below: if masters { more } else { 0 }, until_ns: now + TOKEN_LIFETIME_NS };
         // A repeated request leaves the token as it is.
         self.tokens.entry(hash).or_insert(token);
         Ok(MasterReply::Done)
@@ -149,8 +150,8 @@ impl Metadata {
         ms: Option<u64>,
     ) -> Answer<ClientNumber> {
         self.access.may_name_client(&name)?;
-        self.may_limit(&rights)?;
-        if let Some(store) = self.plain_store().filter(|_| self.access.is_permissive()) {
+        self.check_root_rights(&rights)?;
+        if let Some(store) = self.store_without_certificate().filter(|_| self.access.is_permissive()) {
             // A client with a certificate could not connect to that chunkserver.
             return refuse(Code::Busy, format!("the chunkserver of {store} has no certificate yet"));
         }
@@ -158,12 +159,12 @@ impl Metadata {
             return refuse(Code::Busy, "the cluster has its most clients; remove some");
         }
         let id = ClientNumber(self.access.next_client);
-        self.access.put_client(id, ClientRecord { key, name, rights, until_ns: self.after_ms(ms) });
+        self.access.put_client(id, ClientRecord { key, name, rights, until_ns: self.log_time_after(ms) });
         Ok(id)
     }
 
     /// The log time `ms` milliseconds from now.
-    pub(super) fn after_ms(&self, ms: Option<u64>) -> Option<u64> {
+    pub(super) fn log_time_after(&self, ms: Option<u64>) -> Option<u64> {
         ms.map(|ms| self.clock_ns.saturating_add(ms.saturating_mul(1_000_000)))
     }
 }

@@ -14,7 +14,7 @@
 //! A client that must keep history (`history.rs`) is limited in the same way, and its root can be `/`.
 
 use super::refuse;
-use crate::requests::{FileUse, Limited, Replaced, Use};
+use crate::requests::{FileUse, Limited, PathUse, RewrittenPaths};
 use crate::tree::inode::NOWHERE;
 use crate::tree::require_at;
 use crate::{Answer, Description, Limits, LogCommand, Metadata, describe, describe_mutation, require};
@@ -73,7 +73,7 @@ fn no_right<T>(about: impl std::fmt::Display) -> Answer<T> {
     refuse(Code::NoRight, about)
 }
 
-fn text(path: &[u8]) -> String {
+fn path_text(path: &[u8]) -> String {
     Refusal::new(Code::NoRight, String::from_utf8_lossy(path)).about
 }
 
@@ -90,7 +90,7 @@ impl Metadata {
     }
 
     /// Refuses rights whose root is not a directory, or that combine a root with administration.
-    pub(super) fn may_limit(&self, rights: &Rights) -> Answer<()> {
+    pub(super) fn check_root_rights(&self, rights: &Rights) -> Answer<()> {
         if rights.root == FileId::ROOT {
             return Ok(());
         }
@@ -98,11 +98,11 @@ impl Metadata {
         let has_secrets = !self.access.secrets.is_empty();
         require(has_secrets, Code::BadArgument, "clients cannot be limited to a directory")?;
         require(!rights.admin, Code::BadArgument, "an administrator cannot be limited to a directory")?;
-        self.may_be_root(rights.root)
+        self.require_live_directory(rights.root)
     }
 
     /// Refuses anything but a directory of the live tree.
-    pub(super) fn may_be_root(&self, root: FileId) -> Answer<()> {
+    pub(super) fn require_live_directory(&self, root: FileId) -> Answer<()> {
         let is_directory = self.tree.inodes().contains_key(&root) && self.tree.is_directory(root);
         require(is_directory && self.tree.is_live(root), Code::NotADirectory, root)
     }
@@ -113,33 +113,38 @@ impl Metadata {
     /// # Errors
     /// The client may not send this request. Anything outside the root is refused as if it did not exist.
     pub fn limit_request(&self, by: &Limits, request: &mut MasterRequest) -> Answer<()> {
-        self.judge_request(by, request, &mut Replaced::default())
+        self.confine_request(by, request, &mut RewrittenPaths::default())
     }
 
-    pub(crate) fn judge_request(
+    pub(crate) fn confine_request(
         &self,
         by: &Limits,
         request: &mut MasterRequest,
-        replaced: &mut Replaced,
+        replaced: &mut RewrittenPaths,
     ) -> Answer<()> {
         if let MasterRequest::Mutate { mutation, .. } = request {
-            return self.judge_mutation(by, mutation, replaced);
+            return self.confine_mutation(by, mutation, replaced);
         }
         let description = describe(request);
         if let Limited::Request(judge) = description.limited {
             drop(description);
             return judge(self, by, request);
         }
-        let paths = self.judge_described(by, description, replaced)?;
+        let paths = self.confine_described(by, description, replaced)?;
         request_paths(request).into_iter().zip(paths).for_each(|(field, path)| *field = path);
         Ok(())
     }
 
     /// Confines a mutation to the client's root. Runs again when the entry is applied, because a rename may
     /// be logged first; so the log contains the mutation as the client wrote it.
-    fn judge_mutation(&self, by: &Limits, mutation: &mut Mutation, replaced: &mut Replaced) -> Answer<()> {
+    fn confine_mutation(
+        &self,
+        by: &Limits,
+        mutation: &mut Mutation,
+        replaced: &mut RewrittenPaths,
+    ) -> Answer<()> {
         if let Mutation::Conditional(conditional) = mutation {
-            return self.judge_mutation(by, &mut conditional.change, replaced);
+            return self.confine_mutation(by, &mut conditional.change, replaced);
         }
         self.guard_history(by, mutation)?;
         let description = describe_mutation(mutation);
@@ -147,18 +152,18 @@ impl Metadata {
             drop(description);
             return judge(self, by, mutation, replaced);
         }
-        let paths = self.judge_described(by, description, replaced)?;
+        let paths = self.confine_described(by, description, replaced)?;
         mutation_paths(mutation).into_iter().zip(paths).for_each(|(field, path)| *field = path);
         Ok(())
     }
 
     /// Checks that the paths, files and chunk of a request lie within the client's root. Returns the paths,
     /// rewritten to begin there.
-    fn judge_described(
+    fn confine_described(
         &self,
         by: &Limits,
         request: Description,
-        replaced: &mut Replaced,
+        replaced: &mut RewrittenPaths,
     ) -> Answer<Vec<PathBytes>> {
         let Limited::Within = request.limited else { return no_right(by.client) };
         let mut paths = vec![];
@@ -178,8 +183,8 @@ impl Metadata {
         &self,
         by: &Limits,
         path: &mut PathBytes,
-        how: Use,
-        replaced: &mut Replaced,
+        how: PathUse,
+        replaced: &mut RewrittenPaths,
     ) -> Answer<()> {
         let Route { from, names } = crate::tree::route(path)?;
         if from != FileId::ROOT {
@@ -192,19 +197,21 @@ impl Metadata {
         let mut below = names.iter();
         while at != by.root {
             let child = below.next().and_then(|name| self.tree.child(at, name));
-            let Some(child) = child else { return no_right(text(path)) };
+            let Some(child) = child else { return no_right(path_text(path)) };
             at = child;
         }
         let below = below.as_slice();
         // The root's own name belongs to the directory above.
-        if below.is_empty() && matches!(how, Use::Creates | Use::Removes | Use::RemovesTree | Use::Moves) {
-            return no_right(text(path));
+        if below.is_empty()
+            && matches!(how, PathUse::Creates | PathUse::Removes | PathUse::RemovesTree | PathUse::Moves)
+        {
+            return no_right(path_text(path));
         }
         let now = match below {
             [] => inode_path(at),
             names => entry_path(at, &names.join(&b'/')),
         };
-        replaced.0.push((text(&now), text(path)));
+        replaced.0.push((path_text(&now), path_text(path)));
         *path = now;
         Ok(())
     }
@@ -223,20 +230,25 @@ impl Metadata {
         &self,
         by: &Limits,
         change: &mut Mutation,
-        replaced: &mut Replaced,
+        replaced: &mut RewrittenPaths,
     ) -> Answer<()> {
         let Mutation::Publish { file, path, .. } = change else { return no_right(by.client) };
-        self.limit_path(by, path, Use::Creates, replaced)?;
+        self.limit_path(by, path, PathUse::Creates, replaced)?;
         self.limit_inode(by, *file)?;
         // `Publish` sets the length of the last chunk, on which a snapshot may depend. New files are in no
         // snapshot.
-        require(!self.has_needed_end(*file), Code::BadArgument, file)
+        require(!self.snapshot_needs_last_chunk(*file), Code::BadArgument, file)
     }
 
-    pub(crate) fn limit_add_chunk(&self, by: &Limits, change: &mut Mutation, _: &mut Replaced) -> Answer<()> {
+    pub(crate) fn limit_add_chunk(
+        &self,
+        by: &Limits,
+        change: &mut Mutation,
+        _: &mut RewrittenPaths,
+    ) -> Answer<()> {
         let Mutation::AddChunk { file, declare, .. } = change else { return no_right(by.client) };
         self.limit_inode(by, *file)?;
-        if self.has_needed_end(*file) {
+        if self.snapshot_needs_last_chunk(*file) {
             // A snapshot may depend on the last chunk's length, so the primary must seal the chunk; the
             // client may not declare the length.
             *declare = None;
@@ -246,7 +258,12 @@ impl Metadata {
 
     /// Removes the write reports for files outside the root, and keeps the rest. `answer_reports` lists the
     /// removed files in the reply.
-    pub(crate) fn limit_reports(&self, by: &Limits, change: &mut Mutation, _: &mut Replaced) -> Answer<()> {
+    pub(crate) fn limit_reports(
+        &self,
+        by: &Limits,
+        change: &mut Mutation,
+        _: &mut RewrittenPaths,
+    ) -> Answer<()> {
         let Mutation::ReportWrites { files } = change else { return no_right(by.client) };
         files.retain_mut(|report| {
             // The reported chunk could belong to another file, so it is checked separately.
@@ -260,7 +277,7 @@ impl Metadata {
         &self,
         by: &Limits,
         change: &mut Mutation,
-        _: &mut Replaced,
+        _: &mut RewrittenPaths,
     ) -> Answer<()> {
         let Mutation::KeepOrphans { files } = change else { return no_right(by.client) };
         files.retain(|file| self.is_within(by.root, *file));
@@ -273,7 +290,7 @@ impl Metadata {
         &self,
         by: &Limits,
         change: &mut Mutation,
-        _: &mut Replaced,
+        _: &mut RewrittenPaths,
     ) -> Answer<()> {
         use DelegationRequest::{Delegate, DelegateUnderQuota, Reserve};
         let Mutation::Delegation(request) = change else { return no_right(by.client) };
@@ -295,7 +312,7 @@ impl Metadata {
     /// Checks a `PrimarySilent` report. It names no snapshot, so the chunk is also accepted if it serves any
     /// snapshot that the client may read. If a fork serves that snapshot instead, the chunk may belong to
     /// anybody by now.
-    pub(crate) fn limit_silent(&self, by: &Limits, request: &mut MasterRequest) -> Answer<()> {
+    pub(crate) fn limit_silence_report(&self, by: &Limits, request: &mut MasterRequest) -> Answer<()> {
         let MasterRequest::PrimarySilent { handle, .. } = *request else { return no_right(by.client) };
         let serves =
             |snapshot: &u64| self.as_of(*snapshot, handle) == handle && self.has_chunk(by, handle, *snapshot);
@@ -304,7 +321,12 @@ impl Metadata {
 
     /// A client can always return its lock delegations. Otherwise a file that was moved out of its root would
     /// stay locked.
-    pub(crate) fn limit_unclaim(&self, by: &Limits, change: &mut Mutation, _: &mut Replaced) -> Answer<()> {
+    pub(crate) fn limit_unclaim(
+        &self,
+        by: &Limits,
+        change: &mut Mutation,
+        _: &mut RewrittenPaths,
+    ) -> Answer<()> {
         let Mutation::Unclaim { holder, of, .. } = *change else { return no_right(by.client) };
         match self.locks.tables().claims.contains_key(&(of, holder)) {
             true => Ok(()),
@@ -313,7 +335,7 @@ impl Metadata {
     }
 
     /// Whether a snapshot needs the last chunk of a file unchanged, and may take its length from the chunk.
-    fn has_needed_end(&self, file: FileId) -> bool {
+    fn snapshot_needs_last_chunk(&self, file: FileId) -> bool {
         let last = self.tree.file(file).and_then(|body| body.parts().last());
         last.is_some_and(|part| self.is_needed(part.handle))
     }
@@ -411,8 +433,8 @@ impl Metadata {
         mutation: &Mutation,
         by: &Limits,
     ) -> MasterReply {
-        let (requested, mut mutation, mut replaced) = (mutation, mutation.clone(), Replaced::default());
-        let reply = match self.judge_mutation(by, &mut mutation, &mut replaced) {
+        let (requested, mut mutation, mut replaced) = (mutation, mutation.clone(), RewrittenPaths::default());
+        let reply = match self.confine_mutation(by, &mut mutation, &mut replaced) {
             Ok(()) => self.acting_as(by.client, |state| state.mutate(entry, &mutation, Some(by))),
             Err(refusal) => return MasterReply::refused(refusal.code, refusal.about),
         };

@@ -54,14 +54,14 @@ impl Metadata {
             StoreRequest::Join { store, handle, epoch, .. }
             | StoreRequest::Forked { store, handle, epoch, .. } => {
                 self.stores.require_own(server, *store)?;
-                self.is_its_primary(*store, *handle, *epoch)
+                self.require_primary(*store, *handle, *epoch)
             }
         }
     }
 
     /// Checks that the store is the chunk's primary. A request with another epoch passes, so that the log
     /// entry refuses it: only such a refusal is final (`decisions.rs`).
-    fn is_its_primary(&self, store: StoreId, handle: ChunkHandle, epoch: Epoch) -> Answer<()> {
+    fn require_primary(&self, store: StoreId, handle: ChunkHandle, epoch: Epoch) -> Answer<()> {
         let chunk = self.chunk(handle).filter(|chunk| chunk.epoch == epoch);
         require(chunk.is_none_or(|chunk| chunk.primary == store), Code::NotPrimary, handle)
     }

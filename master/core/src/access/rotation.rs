@@ -40,7 +40,7 @@ impl Access {
 
     /// Marks a newly admitted member as renewed: its key is new, and its certificate is from the latest
     /// authority. Masters sign for themselves.
-    pub(super) fn remember_new(&mut self, rules: Rules, who: Principal) {
+    pub(super) fn mark_admitted_as_renewed(&mut self, rules: Rules, who: Principal) {
         if self.knows_renewed() && rules.has(Feature::LimitedClients) {
             self.renewed.insert(who, ());
         }

@@ -28,7 +28,7 @@ pub(crate) struct S3KeyRecord {
 }
 
 impl S3KeyRecord {
-    pub(super) fn is_over(&self, now_ns: u64) -> bool {
+    pub(super) fn is_expired(&self, now_ns: u64) -> bool {
         self.until_ns.is_some_and(|until| until <= now_ns)
     }
 }
@@ -59,7 +59,7 @@ impl Metadata {
     /// `CredentialRemoved`: the key was removed or has expired, or this number is not that of an S3 key.
     pub fn limits_of_s3_key(&self, key: ClientNumber) -> Answer<Rights> {
         match self.access.s3_keys.get(&key) {
-            Some(known) if !known.is_over(self.clock_ns) => Ok(known.rights),
+            Some(known) if !known.is_expired(self.clock_ns) => Ok(known.rights),
             _ => refuse(Code::CredentialRemoved, key),
         }
     }
@@ -89,7 +89,7 @@ impl Metadata {
             return refuse(Code::NoRight, why);
         };
         let keys = self.access.s3_keys_after(after);
-        let keys = keys.filter(move |(_, key)| !key.is_over(now_ns) && self.is_key_within(root, key));
+        let keys = keys.filter(move |(_, key)| !key.is_expired(now_ns) && self.is_key_within(root, key));
         Ok(keys.map(|(client, key)| S3Key {
             client,
             name: key.name.clone(),
@@ -136,14 +136,14 @@ impl Metadata {
             };
         }
         self.access.may_name_client(&new.name)?;
-        self.may_be_root(new.root)?;
+        self.require_live_directory(new.root)?;
         if self.access.s3_keys.len() >= S3_KEYS_MAX {
             return refuse(Code::Busy, "the cluster has its most S3 keys; remove some");
         }
         let NewS3Key { name, id, secret, ms, .. } = new.clone();
         let client = ClientNumber(self.access.next_client);
         self.access.next_client = client.0.saturating_add(1);
-        let until_ns = self.after_ms(ms);
+        let until_ns = self.log_time_after(ms);
         self.access.s3_keys.insert(client, S3KeyRecord { name, id, secret, rights, until_ns });
         self.access.count_roots();
         added(client)

@@ -1,6 +1,6 @@
 //! The latest answers to each client, so that a change takes effect once, however often it is requested.
 
-use crate::{Asker, Limits, LogCommand, Metadata};
+use crate::{Limits, LogCommand, Metadata, Requester};
 use bincode::{Decode, Encode};
 use common::limits::CLIENT_ANSWERS_MAX;
 use common::wire::client_master::{MasterReply, Mutation};
@@ -110,7 +110,7 @@ impl Metadata {
         if request.seq - client.lowest >= CLIENT_ANSWERS_MAX {
             return MasterReply::refused(Code::OutsideWindow, request);
         }
-        if let Some(conflict) = self.mutation_conflict(Asker::Client(request.client), mutation) {
+        if let Some(conflict) = self.mutation_conflict(Requester::Client(request.client), mutation) {
             // This refusal is not remembered, so that a retry can succeed once the delegation is returned.
             return MasterReply::refused(Code::Delegated, conflict.directory);
         }

@@ -1,6 +1,6 @@
 //! Answers to the requests that only read the state.
 
-use crate::requests::Replaced;
+use crate::requests::RewrittenPaths;
 use crate::{Answer, Limits, Metadata, require};
 use common::limits::LIST_PAGE_MAX;
 use common::wire::ChunkConfig;
@@ -16,9 +16,9 @@ impl Metadata {
     /// The request is refused. `Unexpected` means that it is a mutation, or needs data that only the leader
     /// has.
     pub fn answer(&self, by: Option<&Limits>, mut request: MasterRequest) -> Answer<MasterReply> {
-        let mut replaced = Replaced::default();
+        let mut replaced = RewrittenPaths::default();
         if let Some(by) = by {
-            self.judge_request(by, &mut request, &mut replaced)?;
+            self.confine_request(by, &mut request, &mut replaced)?;
         }
         self.read(by, request).map_err(|refusal| replaced.restore(refusal))
     }
@@ -33,7 +33,7 @@ impl Metadata {
             MasterRequest::ListPlus { path, after, limit } => self.list_plus(&path, &after, limit),
             MasterRequest::Layout { file, from, limit } => self.layout(file, from, limit),
             MasterRequest::Config { handle, snapshot } => {
-                self.not_lost(self.as_of(snapshot, handle)).map(MasterReply::Config)
+                self.config_unless_lost(self.as_of(snapshot, handle)).map(MasterReply::Config)
             }
             MasterRequest::Policy { path } => self.tree.policy_at(&path).map(MasterReply::Policy),
             MasterRequest::Usage { path } => self.usage_of(&path).map(MasterReply::Usage),
@@ -41,7 +41,7 @@ impl Metadata {
             MasterRequest::RoomFor { file, length, start, end } => {
                 // The figures can be those of a quota that a limited client may not see.
                 let hide = |refusal: Refusal| if by.is_some() { refusal.code.into() } else { refusal };
-                self.has_room_for(file, length, start..end).map(|()| MasterReply::Done).map_err(hide)
+                self.check_space_for(file, length, start..end).map(|()| MasterReply::Done).map_err(hide)
             }
             MasterRequest::Orphans { files } => {
                 require(files.len() <= ORPHANS_MAX, Code::BadArgument, "at most 1000 files")?;
@@ -89,7 +89,7 @@ impl Metadata {
     ///
     /// # Errors
     /// The chunk does not exist, or is lost.
-    pub fn not_lost(&self, handle: ChunkHandle) -> Answer<ChunkConfig> {
+    pub fn config_unless_lost(&self, handle: ChunkHandle) -> Answer<ChunkConfig> {
         require(!self.is_lost(handle), Code::Lost, handle)?;
         self.config(handle)
     }

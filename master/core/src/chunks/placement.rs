@@ -57,7 +57,7 @@ struct Score {
 
 /// How much of a store's space a new chunk may count on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Room {
+pub(crate) enum UsableSpace {
     /// Only the space outside the reserve for growing chunks (`has_space`).
     Ordinary,
     /// The reserve, too, as long as the whole chunk fits.
@@ -66,19 +66,19 @@ pub(crate) enum Room {
 
 /// The stores of a new chunk: first the primary, then the others in the order of the chain. There are fewer
 /// than requested only if there are not enough servers.
-pub fn place(state: &Metadata, wish: &PlacementRequest) -> Vec<StoreId> {
-    place_within(state, wish, Room::Ordinary)
+pub fn place(state: &Metadata, request: &PlacementRequest) -> Vec<StoreId> {
+    place_within(state, request, UsableSpace::Ordinary)
 }
 
 /// Like `place`, but the caller decides whether the stores' reserves may be used.
-pub(crate) fn place_within(state: &Metadata, wish: &PlacementRequest, room: Room) -> Vec<StoreId> {
+pub(crate) fn place_within(state: &Metadata, request: &PlacementRequest, room: UsableSpace) -> Vec<StoreId> {
     let stores = |is_drained: bool| {
         let all = state.all_stores().filter(move |(id, _)| state.stores.is_drained(*id) == is_drained);
-        all.filter(|(id, store)| can_take(state, *id, store, wish, room))
+        all.filter(|(id, store)| can_take(state, *id, store, request, room))
     };
     let mut chosen = vec![];
-    choose(state, wish, &stores(false).collect::<Vec<_>>(), &mut chosen);
-    if chosen.len() < wish.replicas && state.rules.has(Feature::DrainsFillIn) {
+    choose(state, request, &stores(false).collect::<Vec<_>>(), &mut chosen);
+    if chosen.len() < request.replicas && state.rules.has(Feature::DrainsFillIn) {
         // A server that was reported as empty may be removed at any moment.
         let has_chunks = |server: ServerId| {
             let is_there = |id: &StoreId| state.store(*id).is_some_and(|store| store.server == server);
@@ -86,20 +86,20 @@ pub(crate) fn place_within(state: &Metadata, wish: &PlacementRequest, room: Room
         };
         choose(
             state,
-            wish,
+            request,
             &stores(true).filter(|(_, s)| has_chunks(s.server)).collect::<Vec<_>>(),
             &mut chosen,
         );
     }
     // The primary is the replica that is closest to the client. The sort is stable.
-    chosen.sort_by_key(|(_, s)| (s.suspected, wish.near.is_empty() || s.register.rack != wish.near));
+    chosen.sort_by_key(|(_, s)| (s.suspected, request.near.is_empty() || s.register.rack != request.near));
     chosen.into_iter().map(|(id, _)| id).collect()
 }
 
 /// Adds the best of the candidates to the stores that are chosen already.
 fn choose<'a>(
     state: &Metadata,
-    wish: &PlacementRequest,
+    request: &PlacementRequest,
     candidates: &[(StoreId, &'a StoreRecord)],
     chosen: &mut Vec<(StoreId, &'a StoreRecord)>,
 ) {
@@ -108,7 +108,7 @@ fn choose<'a>(
     let recent: u64 = candidates.iter().map(|(_, s)| u64::from(s.recent(state.clock_ns))).sum();
     let recent_max =
         (RECENT_FACTOR_MAX * recent / candidates.len().max(1) as u64).max(2 * u64::from(RECENT_ONE));
-    while chosen.len() < wish.replicas {
+    while chosen.len() < request.replicas {
         let servers: BTreeSet<ServerId> = chosen.iter().map(|(_, s)| s.server).collect();
         let racks: BTreeSet<&str> = chosen.iter().map(|(_, s)| s.register.rack.as_str()).collect();
         let left = || candidates.iter().filter(|(_, s)| !servers.contains(&s.server));
@@ -122,7 +122,7 @@ fn choose<'a>(
             above_average: store.permille() > average + AVERAGE_SLACK_PERMILLE,
             recent: store.recent(state.clock_ns),
             permille: store.permille(),
-            tie: mix(wish.salt, id),
+            tie: mix(request.salt, id),
         };
         match allowed.min_by_key(|(id, s)| score(*id, s)) {
             Some((id, store)) => chosen.push((*id, store)),
@@ -136,7 +136,7 @@ fn choose<'a>(
 /// without any of the replicas that stay.
 pub(crate) fn place_one(
     state: &Metadata,
-    wish: &PlacementRequest,
+    request: &PlacementRequest,
     members: &[StoreId],
     staying: &[StoreId],
     old_copies: &[StoreId],
@@ -147,7 +147,7 @@ pub(crate) fn place_one(
     let racks: BTreeSet<&str> = staying.iter().filter_map(of).map(|s| s.register.rack.as_str()).collect();
     let taken = |s: &StoreRecord| racks.contains(s.register.rack.as_str());
     let free = |id: StoreId, s: &StoreRecord| {
-        can_take(state, id, s, wish, Room::Ordinary)
+        can_take(state, id, s, request, UsableSpace::Ordinary)
             && !state.stores.is_drained(id)
             && !servers.contains(&s.server)
     };
@@ -167,19 +167,25 @@ pub(crate) fn place_one(
             above,
             store.recent(state.clock_ns),
             store.permille(),
-            mix(wish.salt, id),
+            mix(request.salt, id),
         )
     };
     allowed.min_by_key(|(id, s)| score(*id, s)).map(|(id, _)| id)
 }
 
-fn can_take(state: &Metadata, id: StoreId, store: &StoreRecord, wish: &PlacementRequest, room: Room) -> bool {
+fn can_take(
+    state: &Metadata,
+    id: StoreId,
+    store: &StoreRecord,
+    request: &PlacementRequest,
+    room: UsableSpace,
+) -> bool {
     let (capacity, used) = (store.register.capacity, store.register.used);
     let fits = match room {
-        Room::Ordinary => has_space(capacity, used, wish.chunk_bytes),
-        Room::Reserve => capacity.saturating_sub(used) >= wish.chunk_bytes,
+        UsableSpace::Ordinary => has_space(capacity, used, request.chunk_bytes),
+        UsableSpace::Reserve => capacity.saturating_sub(used) >= request.chunk_bytes,
     };
-    store.session().is_some() && fits && state.stores.is_in_label(id, wish.label)
+    store.session().is_some() && fits && state.stores.is_in_label(id, request.label)
 }
 
 pub(crate) fn mix(salt: u64, id: StoreId) -> u64 {

@@ -63,7 +63,7 @@ impl Removals {
             return;
         }
         if epoch == Epoch::DELETED {
-            self.settle_one(id, handle);
+            self.mark_confirmed(id, handle);
             return self.order_deletion(id, handle, epoch);
         }
         self.add_old_copy(handle, id);
@@ -89,7 +89,7 @@ impl Removals {
                 self.cancel_deletion(id, *handle);
             }
             if self.tables.unconfirmed.get(&(id, *handle)).is_some_and(|(since, _)| since <= epoch) {
-                self.settle_one(id, *handle);
+                self.mark_confirmed(id, *handle);
             }
         }
         Ok(StoreReply::Done)
@@ -97,12 +97,12 @@ impl Removals {
 
     /// Treats all removals from a store as confirmed, because the lease under which it could serve those
     /// chunks has ended.
-    pub(crate) fn settle(&mut self, id: StoreId) {
+    pub(crate) fn confirm_all(&mut self, id: StoreId) {
         let handles: Vec<_> = self.tables.unconfirmed.range(of_store(id)).map(|(key, _)| key.1).collect();
-        handles.into_iter().for_each(|handle| self.settle_one(id, handle));
+        handles.into_iter().for_each(|handle| self.mark_confirmed(id, handle));
     }
 
-    pub(crate) fn settle_one(&mut self, id: StoreId, handle: ChunkHandle) {
+    pub(crate) fn mark_confirmed(&mut self, id: StoreId, handle: ChunkHandle) {
         self.tables.unconfirmed.remove(&(id, handle));
         self.by_chunk.remove(&(handle, id));
     }

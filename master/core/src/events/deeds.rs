@@ -23,7 +23,7 @@ const SET: Verb = ["set", "set"];
 
 /// An administrative action, as the event log describes it.
 #[derive(Clone, Debug)]
-pub struct Deed {
+pub struct AuditedAction {
     kind: EventKind,
     code: &'static str,
     object: String,
@@ -33,49 +33,49 @@ pub struct Deed {
     path: Option<Vec<u8>>,
 }
 
-fn deed(code: &'static str, object: impl Display, verb: Verb, rest: impl Display) -> Deed {
+fn action(code: &'static str, object: impl Display, verb: Verb, rest: impl Display) -> AuditedAction {
     let (object, rest) = (object.to_string(), rest.to_string());
-    Deed { kind: EventKind::Change, code, object, verb, rest, path: None }
+    AuditedAction { kind: EventKind::Change, code, object, verb, rest, path: None }
 }
 
 /// Formats a path with a leading `/` or `@`, so that `cairn admin diag` recognizes it in a log.
-fn shown(path: &[u8]) -> String {
+fn path_text(path: &[u8]) -> String {
     let slash = if path.starts_with(b"/") || path.starts_with(b"@") { "" } else { "/" };
     format!("{slash}{}", printable(path))
 }
 
 /// Describes a change to a directory's setting. A `value` of `None` removes the setting.
-fn setting(code: &'static str, name: &str, path: &[u8], value: Option<String>) -> Deed {
-    let directory = shown(path);
-    let deed = match value {
-        Some(value) => deed(code, &directory, SET, format!("the {name} of {directory} to {value}")),
-        None => deed(code, &directory, REMOVE, format!("the {name} of {directory}")),
+fn setting(code: &'static str, name: &str, path: &[u8], value: Option<String>) -> AuditedAction {
+    let directory = path_text(path);
+    let action = match value {
+        Some(value) => action(code, &directory, SET, format!("the {name} of {directory} to {value}")),
+        None => action(code, &directory, REMOVE, format!("the {name} of {directory}")),
     };
-    Deed { path: Some(path.into()), ..deed }
+    AuditedAction { path: Some(path.into()), ..action }
 }
 
 /// Describes the start of a server's maintenance, or its end if `ms` is 0.
-fn maintenance(who: Principal, ms: u64) -> Deed {
+fn maintenance(who: Principal, ms: u64) -> AuditedAction {
     match ms {
-        0 => deed("MAINTENANCE", who, END, format!("the maintenance of {who}")),
-        ms => deed("MAINTENANCE", who, BEGIN, format!("a maintenance of {who} for {}", format_age(ms))),
+        0 => action("MAINTENANCE", who, END, format!("the maintenance of {who}")),
+        ms => action("MAINTENANCE", who, BEGIN, format!("a maintenance of {who} for {}", format_age(ms))),
     }
 }
 
-fn listed<const N: usize>(parts: [Option<String>; N]) -> Option<String> {
+fn comma_separated<const N: usize>(parts: [Option<String>; N]) -> Option<String> {
     parts.into_iter().flatten().reduce(|all, part| format!("{all}, {part}"))
 }
 
-impl Deed {
+impl AuditedAction {
     /// Describes a request, if it is to be recorded as an event. `state` is the state before the request.
-    pub fn of(state: &Metadata, request: &MasterRequest) -> Option<Deed> {
+    pub fn of(state: &Metadata, request: &MasterRequest) -> Option<AuditedAction> {
         let described = describe(request);
         let is_member = matches!(request, MasterRequest::Access(AccessRequest::Join { applicant, .. })
             if state.access.member_with(&applicant.key).is_some());
         if !described.is_event || is_member {
             return None;
         }
-        let deed = match request {
+        let action = match request {
             MasterRequest::Mutate { mutation, .. } => of_mutation(mutation.unconditional()),
             MasterRequest::Access(request) => of_access(state, request),
             MasterRequest::AddMaster { id, addr } => {
@@ -84,15 +84,15 @@ impl Deed {
             MasterRequest::RemoveMaster { id } => Some(of_masters(&MasterChange::Remove { id: *id })),
             MasterRequest::TransferLeader { id } => Some(of_masters(&MasterChange::Lead { id: *id })),
             MasterRequest::ChangeMasters { change, .. } => Some(of_masters(change)),
-            MasterRequest::Backup { .. } => Some(deed("BACKUP", "", BEGIN, "a backup of the metadata")),
+            MasterRequest::Backup { .. } => Some(action("BACKUP", "", BEGIN, "a backup of the metadata")),
             MasterRequest::Condemn { handle, store, .. } => {
-                Some(deed("COPY_REPLACED", handle, REPLACE, format!("the copy of {handle} on {store}")))
+                Some(action("COPY_REPLACED", handle, REPLACE, format!("the copy of {handle} on {store}")))
             }
             _ => None,
         };
-        let deed = deed.unwrap_or_else(|| self::deed("OTHER", "", MAKE, "a change for administrators"));
+        let action = action.unwrap_or_else(|| self::action("OTHER", "", MAKE, "a change for administrators"));
         let is_about_access = matches!(described.need, Need::Control | Need::Join | Need::Server);
-        Some(if is_about_access { Deed { kind: EventKind::Access, ..deed } } else { deed })
+        Some(if is_about_access { AuditedAction { kind: EventKind::Access, ..action } } else { action })
     }
 
     pub fn path(&self) -> Option<Vec<u8>> {
@@ -111,40 +111,42 @@ impl Deed {
 
     /// The event for a request that was refused for lack of rights. Without an action, the text gives only
     /// the reason.
-    pub fn refused(deed: Option<&Deed>, why: &Refusal) -> Note {
-        let text = match deed {
-            Some(Deed { verb, rest, .. }) => format!("was not allowed to {} {rest}", verb[1]),
+    pub fn refused(action: Option<&AuditedAction>, why: &Refusal) -> Note {
+        let text = match action {
+            Some(AuditedAction { verb, rest, .. }) => format!("was not allowed to {} {rest}", verb[1]),
             None if why.about.is_empty() => format!("was refused: {}", why.code.text()),
             None => format!("was refused: {why}"),
         };
-        Note::new(EventKind::Refusal, "REFUSED", deed.map_or("", |deed| &deed.object), &text)
+        Note::new(EventKind::Refusal, "REFUSED", action.map_or("", |action| &action.object), &text)
     }
 }
 
-fn of_mutation(mutation: &Mutation) -> Option<Deed> {
+fn of_mutation(mutation: &Mutation) -> Option<AuditedAction> {
     let switch = |is_on: bool| if is_on { BEGIN } else { END };
     Some(match mutation {
         Mutation::DeleteSnapshot { path, name } => {
-            let snapshot = format!("{}/.snapshot/{}", shown(path).trim_end_matches('/'), printable(name));
-            let deed = deed(
+            let snapshot = format!("{}/.snapshot/{}", path_text(path).trim_end_matches('/'), printable(name));
+            let action = action(
                 "SNAPSHOT_DELETED",
                 &snapshot,
                 ["deleted", "delete"],
                 format!("the snapshot {snapshot}"),
             );
-            Deed { path: Some(path.clone()), ..deed }
+            AuditedAction { path: Some(path.clone()), ..action }
         }
-        Mutation::EmptyTrash { .. } => deed("TRASH_EMPTIED", "", ["emptied", "empty"], "the trash"),
+        Mutation::EmptyTrash { .. } => action("TRASH_EMPTIED", "", ["emptied", "empty"], "the trash"),
         Mutation::SetQuota { path, quota: Quota { entries, bytes } } => {
-            let limits =
-                listed([bytes.map(format_bytes), entries.map(|entries| format!("{entries} entries"))]);
+            let limits = comma_separated([
+                bytes.map(format_bytes),
+                entries.map(|entries| format!("{entries} entries")),
+            ]);
             setting("QUOTA_SET", "quota", path, limits)
         }
         Mutation::SetPolicy {
             path,
             policy: Policy { replication, chunk_bytes, label, trash, memory: _ },
         } => {
-            let fields = listed([
+            let fields = comma_separated([
                 replication.map(|replicas| format!("replication {replicas}")),
                 chunk_bytes.map(|bytes| format!("chunks of {}", format_bytes(bytes))),
                 label.as_ref().map(|label| format!("label {label:?}")),
@@ -166,61 +168,61 @@ fn of_mutation(mutation: &Mutation) -> Option<Deed> {
             });
             setting("POLICY_SET", "cold label", path, value)
         }
-        Mutation::AdoptPolicy { files, .. } => deed(
+        Mutation::AdoptPolicy { files, .. } => action(
             "POLICY_APPLIED",
             "",
             ["applied", "apply"],
             format!("the policy to {} existing files", files.len()),
         ),
         Mutation::Drain { server, on } => {
-            deed("DRAIN", server, switch(*on), format!("the drain of {server}"))
+            action("DRAIN", server, switch(*on), format!("the drain of {server}"))
         }
         Mutation::Maintain { server, ms } => maintenance(Principal::Server(*server), *ms),
         Mutation::MaintainMaster { id, ms } => maintenance(Principal::Master(*id), *ms),
         Mutation::AcceptSize { voters: Some(_) } => {
-            deed("SIZE", "", ["accepted", "accept"], "the size of the cluster")
+            action("SIZE", "", ["accepted", "accept"], "the size of the cluster")
         }
         Mutation::AcceptSize { voters: None } => {
-            deed("SIZE", "", END, "the acceptance of the cluster's size")
+            action("SIZE", "", END, "the acceptance of the cluster's size")
         }
-        Mutation::DeclareLost { store } => deed("STORE_LOST", store, DECLARE, format!("{store} lost")),
+        Mutation::DeclareLost { store } => action("STORE_LOST", store, DECLARE, format!("{store} lost")),
         Mutation::Forget { store } => {
-            deed("STORE_FORGOTTEN", store, REMOVE, format!("{store} from the list of stores"))
+            action("STORE_FORGOTTEN", store, REMOVE, format!("{store} from the list of stores"))
         }
         Mutation::Evict { holder } => {
-            deed("EVICTED", holder, ["evicted", "evict"], format!("the holder of locks {holder}"))
+            action("EVICTED", holder, ["evicted", "evict"], format!("the holder of locks {holder}"))
         }
         _ => return None,
     })
 }
 
-fn of_masters(change: &MasterChange) -> Deed {
+fn of_masters(change: &MasterChange) -> AuditedAction {
     let (id, verb, rest) = match change {
         MasterChange::Add { id, addr } => (id, ADD, format!("m{id} at {addr} to the masters")),
         MasterChange::Remove { id } => (id, REMOVE, format!("m{id} from the masters")),
         MasterChange::Move { id, addr } => (id, SET, format!("the address of m{id} to {addr}")),
         MasterChange::Lead { id } => (id, MAKE, format!("m{id} the leader")),
     };
-    deed("MASTERS_CHANGED", Principal::Master(*id), verb, rest)
+    action("MASTERS_CHANGED", Principal::Master(*id), verb, rest)
 }
 
-fn of_access(state: &Metadata, request: &AccessRequest) -> Option<Deed> {
+fn of_access(state: &Metadata, request: &AccessRequest) -> Option<AuditedAction> {
     const JOIN: Verb = ["joined", "join"];
-    let rotation = |verb, rest| deed("ROTATION", "", verb, rest);
+    let rotation = |verb, rest| action("ROTATION", "", verb, rest);
     Some(match request {
         AccessRequest::Join { applicant, .. } => {
-            deed("JOINED", &applicant.name, JOIN, format!("as {}", role(applicant, "")))
+            action("JOINED", &applicant.name, JOIN, format!("as {}", role(applicant, "")))
         }
         AccessRequest::Enroll { name, .. } => {
-            deed("JOINED", name, JOIN, format!("as a chunkserver on {name}, without a token"))
+            action("JOINED", name, JOIN, format!("as a chunkserver on {name}, without a token"))
         }
         AccessRequest::Admit { applicant } => {
             let within = applicant.role.rights().map_or(String::new(), |rights| within(state, rights.root));
-            deed("MEMBER_ADDED", &applicant.name, ADD, role(applicant, &within))
+            action("MEMBER_ADDED", &applicant.name, ADD, role(applicant, &within))
         }
         AccessRequest::AddS3Key(key) => {
             let can = if key.write { "writes" } else { "reads" };
-            deed(
+            action(
                 "MEMBER_ADDED",
                 &key.name,
                 ADD,
@@ -230,16 +232,16 @@ fn of_access(state: &Metadata, request: &AccessRequest) -> Option<Deed> {
         AccessRequest::Remove { who } => {
             let name = state.access.name_of(*who);
             let number = if name == who.to_string() { String::new() } else { format!(" ({who})") };
-            deed("MEMBER_REMOVED", &name, END, format!("the access of {name}{number}"))
+            action("MEMBER_REMOVED", &name, END, format!("the access of {name}{number}"))
         }
         AccessRequest::MakeToken { masters, .. } => {
-            deed("TOKEN_MADE", "", MAKE, if *masters { "a join token for masters" } else { "a join token" })
+            action("TOKEN_MADE", "", MAKE, if *masters { "a join token for masters" } else { "a join token" })
         }
         AccessRequest::Rotate => rotation(BEGIN, "the rotation of all certificates"),
         AccessRequest::FinishRotation => rotation(END, "the rotation of all certificates"),
         AccessRequest::FinishRotationAnyway => rotation(END, "the rotation of all certificates by force"),
         AccessRequest::ReplaceKey { .. } => rotation(REPLACE, "its private key"),
-        AccessRequest::SetSecurity { required } => deed(
+        AccessRequest::SetSecurity { required } => action(
             "SECURITY",
             "",
             MAKE,
@@ -255,7 +257,7 @@ fn within(state: &Metadata, root: FileId) -> String {
         return String::new();
     }
     let path = paths_of_directories(state, vec![root]).pop();
-    format!(" in {}", path.map_or_else(|| format!("@{root}"), |(_, path)| shown(&path)))
+    format!(" in {}", path.map_or_else(|| format!("@{root}"), |(_, path)| path_text(&path)))
 }
 
 fn role(Applicant { role, name, .. }: &Applicant, within: &str) -> String {

@@ -88,15 +88,15 @@ struct Records<'a, 'b> {
 }
 
 impl Records<'_, '_> {
-    fn exactly(&mut self, len: usize) -> Result<Vec<u8>, Invalid> {
+    fn read_exact(&mut self, len: usize) -> Result<Vec<u8>, Invalid> {
         let bytes = (self.read)(len).map_err(Invalid::Unreadable)?;
         if bytes.len() == len { Ok(bytes) } else { Err(Invalid::Damaged) }
     }
 
     fn record(&mut self) -> Result<Vec<u8>, Invalid> {
-        let head = self.exactly(8)?;
+        let head = self.read_exact(8)?;
         let number = |at: usize| u32::from_le_bytes(head[at..at + 4].try_into().expect("4 bytes"));
-        let bytes = self.exactly(number(0) as usize)?;
+        let bytes = self.read_exact(number(0) as usize)?;
         self.chain = next(self.chain, &bytes);
         if self.chain == number(4) { Ok(bytes) } else { Err(Invalid::Damaged) }
     }
@@ -118,7 +118,7 @@ impl Iterator for Records<'_, '_> {
     }
 }
 
-fn begin<'a, 'b>(read: &'a mut Read<'b>) -> Result<(Description, Records<'a, 'b>), Invalid> {
+fn read_header<'a, 'b>(read: &'a mut Read<'b>) -> Result<(Description, Records<'a, 'b>), Invalid> {
     let mut records = Records { read, chain: 0, end: None };
     let magic = (records.read)(MAGIC.len()).map_err(Invalid::Unreadable)?;
     if magic.len() != MAGIC.len() || magic[..7] != MAGIC[..7] {
@@ -133,7 +133,7 @@ fn begin<'a, 'b>(read: &'a mut Read<'b>) -> Result<(Description, Records<'a, 'b>
 }
 
 pub fn decode(read: &mut Read) -> Result<(Description, Metadata), Invalid> {
-    let (description, mut records) = begin(read)?;
+    let (description, mut records) = read_header(read)?;
     let state = Metadata::decode(&mut records);
     match (records.end, state) {
         (Some(Err(why)), _) => Err(why),
@@ -145,7 +145,7 @@ pub fn decode(read: &mut Read) -> Result<(Description, Metadata), Invalid> {
 
 /// Reads a whole backup to check it, without keeping the state.
 pub fn verify(read: &mut Read) -> Result<Description, Invalid> {
-    let (description, mut records) = begin(read)?;
+    let (description, mut records) = read_header(read)?;
     records.by_ref().for_each(drop);
     records.end.unwrap_or(Err(Invalid::Damaged)).map(|()| description)
 }

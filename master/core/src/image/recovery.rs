@@ -6,7 +6,7 @@
 //! Files that were restored from the trash since are in it again. If a chunk of a snapshot was written to since, the
 //! snapshot shows the new data, and the old data is in `FOUND`.
 
-use super::surveyed_strips::{Readable, SurveyedStrips};
+use super::surveyed_strips::{ReadableStrips, SurveyedStrips};
 use crate::access::MemberRecord;
 use crate::{Answer, Chunk, Command, Job, LogCommand, Metadata};
 use common::limits::MIN_REPLICAS;
@@ -25,17 +25,17 @@ use std::collections::{BTreeMap, BTreeSet};
 pub const FOUND: &str = "/lost+found";
 /// Upper bounds on how many ids the lost masters assigned after the recovered state. New ids skip that many.
 /// Ids of files and snapshots have fewer bits to spare.
-const NUMBERED_SINCE: u64 = 1 << 32;
-const FILES_SINCE: u64 = 1 << 30;
-const SNAPSHOTS_SINCE: u64 = 1 << 10;
-const MEMBERS_SINCE: u32 = 1 << 16;
+const IDS_SKIPPED: u64 = 1 << 32;
+const FILE_IDS_SKIPPED: u64 = 1 << 30;
+const SNAPSHOT_IDS_SKIPPED: u64 = 1 << 10;
+const MEMBER_IDS_SKIPPED: u32 = 1 << 16;
 
 /// A chunkserver and the public key of its certificate.
 type CertifiedServer = (ServerId, PublicKey);
 
 /// All copies of one chunk.
 #[derive(Clone, Debug, Default)]
-struct Copies {
+struct ReportedCopies {
     /// The latest configuration that any replica has recorded.
     config: Option<ChunkConfig>,
     length: u64,
@@ -44,7 +44,7 @@ struct Copies {
     strips: SurveyedStrips,
 }
 
-impl Copies {
+impl ReportedCopies {
     /// The stores whose copies contain all writes acknowledged up to the latest reported configuration.
     fn members(&self) -> Vec<StoreId> {
         let members = self.config.iter().flat_map(|config| &config.members);
@@ -53,7 +53,7 @@ impl Copies {
 
     /// Like `members`, given that the masters know the replicas `known` in `epoch`. If that epoch is later
     /// than any reported one, other stores are left out: they may lack writes acknowledged in it.
-    fn members_since(&self, epoch: Epoch, known: &[StoreId]) -> Vec<StoreId> {
+    fn current_members(&self, epoch: Epoch, known: &[StoreId]) -> Vec<StoreId> {
         let mut members = self.members();
         let is_older = self.config.as_ref().is_some_and(|config| config.epoch < epoch);
         if is_older && !Mutant::OutdatedRecovered.on() {
@@ -66,7 +66,7 @@ impl Copies {
     }
 
     /// Enough strips to read the chunk, unless its replicas are newer than the strips.
-    fn latest_strips(&self) -> Option<Readable> {
+    fn latest_strips(&self) -> Option<ReadableStrips> {
         self.strips.readable().filter(|strips| self.members().is_empty() || self.epoch() < Some(strips.label))
     }
 
@@ -97,8 +97,8 @@ impl Losses {
 }
 
 /// The preferred store if it is a replica, otherwise the first replica.
-fn one_of(members: &[StoreId], wished: StoreId) -> StoreId {
-    if members.contains(&wished) { wished } else { members[0] }
+fn choose_primary(members: &[StoreId], preferred: StoreId) -> StoreId {
+    if members.contains(&preferred) { preferred } else { members[0] }
 }
 
 /// The chunks, strips and access lists that the stores report for a recovery.
@@ -107,12 +107,12 @@ pub struct Survey {
     /// The latest access list that each chunkserver has received.
     access: BTreeMap<Option<ServerId>, AccessList>,
     stores: BTreeMap<StoreId, (Register, Option<CertifiedServer>)>,
-    chunks: BTreeMap<ChunkHandle, Copies>,
+    chunks: BTreeMap<ChunkHandle, ReportedCopies>,
     accepts_outdated: bool,
     /// The latest generation of the masters that a store with strips has recorded.
     generation: u16,
     /// Stores that are newer than the recovered state, according to the stores with strips.
-    newer: BTreeSet<StoreId>,
+    newer_stores: BTreeSet<StoreId>,
 }
 
 impl Survey {
@@ -167,7 +167,8 @@ impl Survey {
     /// Adds what a store with strips remembers of the cluster. `state` is the one that is being recovered.
     pub fn add_remembered(&mut self, cluster: RememberedCluster, state: &Metadata) {
         self.generation = self.generation.max(cluster.generation);
-        self.newer.extend(cluster.stores.into_iter().filter(|id| id.0 >= state.stores.tables().next_store));
+        self.newer_stores
+            .extend(cluster.stores.into_iter().filter(|id| id.0 >= state.stores.tables().next_store));
     }
 
     pub fn add_strip(&mut self, by: StoreId, strip: ReportedStrip) {
@@ -182,7 +183,10 @@ impl Survey {
     /// All stores that have a replica of a chunk, as far as is known, and the new ones that may have strips.
     pub fn members(&self) -> BTreeSet<StoreId> {
         let configs = self.chunks.values().filter_map(|copies| copies.config.as_ref());
-        configs.flat_map(|config| config.members.iter().copied()).chain(self.newer.iter().copied()).collect()
+        configs
+            .flat_map(|config| config.members.iter().copied())
+            .chain(self.newer_stores.iter().copied())
+            .collect()
     }
 }
 
@@ -231,8 +235,8 @@ impl Metadata {
     /// A lost store is unknown.
     pub fn recover(&mut self, survey: Survey, lost: &[StoreId], wall_ns: i64) -> Answer<Recovered> {
         let access = survey.latest_access();
-        let Survey { access: _, stores, mut chunks, accepts_outdated, generation, newer } = survey;
-        let unknown = newer.iter().filter(|id| !stores.contains_key(id)).count();
+        let Survey { access: _, stores, mut chunks, accepts_outdated, generation, newer_stores } = survey;
+        let unknown = newer_stores.iter().filter(|id| !stores.contains_key(id)).count();
         // Add the chunkservers that were admitted after the recovered state.
         let by = stores.values().filter_map(|(_, by)| *by);
         let next = self.stores.next_server();
@@ -276,7 +280,8 @@ impl Metadata {
         // Unfinished puts may have been published after the recovered state. Without a name, they would be
         // deleted within an hour.
         done.unnamed =
-            unnamed.into_iter().filter(|file| self.name_file(*file, wall_ns).is_ok()).count() as u64;
+            unnamed.into_iter().filter(|file| self.link_into_lost_found(*file, wall_ns).is_ok()).count()
+                as u64;
         done.purged = self.purge_freed_files(&freed, wall_ns);
         for (handle, copies) in chunks {
             let is_deleted = |(store, copy)| self.removals.deletion(store, copy) == Some(Epoch::DELETED);
@@ -285,14 +290,14 @@ impl Metadata {
             let is_outdated = losses.may_hide_writes(1)
                 && strips
                     .as_ref()
-                    .is_some_and(|strips| copies.strips.were_given_up(strips.label, self, handle));
+                    .is_some_and(|strips| copies.strips.were_replaced(strips.label, self, handle));
             let is_readable =
                 (!copies.members().is_empty() || strips.is_some()) && (!is_outdated || accepts_outdated);
             if copies.all(handle).any(is_deleted) {
                 for (store, copy) in copies.all(handle) {
                     self.removals.order_deletion(store, copy, Epoch::DELETED);
                 }
-            } else if is_readable && self.find_chunk(handle, &copies, wall_ns).is_ok() {
+            } else if is_readable && self.adopt_unreferenced_chunk(handle, &copies, wall_ns).is_ok() {
                 done.found += 1;
                 done.outdated.extend(self.tree.path_of(self.chunks[&handle].file).filter(|_| is_outdated));
             } else {
@@ -313,21 +318,21 @@ impl Metadata {
         // Each generation since this state has assigned ids of its own.
         let begun = u64::from(generation - self.generation);
         self.generation = generation;
-        self.chunks.skip_handles(last_chunk, begun * NUMBERED_SINCE);
-        self.next_file += begun * FILES_SINCE;
+        self.chunks.skip_handles(last_chunk, begun * IDS_SKIPPED);
+        self.next_file += begun * FILE_IDS_SKIPPED;
         let mut members = 0;
         if self.access.is_founded() {
             // Skip member numbers, so that no certificate from the lost masters is valid for another member.
-            members = begun as u32 * MEMBERS_SINCE;
-            self.access.version += begun * NUMBERED_SINCE;
+            members = begun as u32 * MEMBER_IDS_SKIPPED;
+            self.access.version += begun * IDS_SKIPPED;
             self.access.next_client = self.access.next_client.saturating_add(members);
         }
-        self.stores.begin_generation(generation, members, begun * NUMBERED_SINCE);
-        self.stores.keys().for_each(|id| self.removals.settle(*id));
-        self.repairs.begin_generation(begun * NUMBERED_SINCE);
+        self.stores.begin_generation(generation, members, begun * IDS_SKIPPED);
+        self.stores.keys().for_each(|id| self.removals.confirm_all(*id));
+        self.repairs.begin_generation(begun * IDS_SKIPPED);
         // Forks that were completed since have data that is nowhere else. Their copies become files like
         // those of other unknown chunks.
-        self.snapshots.begin_generation(begun * SNAPSHOTS_SINCE);
+        self.snapshots.begin_generation(begun * SNAPSHOT_IDS_SKIPPED);
         self.clones.clear();
         for holder in self.locks.holders().collect::<Vec<_>>() {
             self.locks.end(holder);
@@ -344,17 +349,23 @@ impl Metadata {
     }
 
     /// Gives a chunk the replicas or strips that the stores report.
-    fn recover_chunk(&mut self, handle: ChunkHandle, copies: &Copies, losses: Losses, done: &mut Recovered) {
+    fn recover_chunk(
+        &mut self,
+        handle: ChunkHandle,
+        copies: &ReportedCopies,
+        losses: Losses,
+        done: &mut Recovered,
+    ) {
         let accepts_outdated = losses.accepts_outdated;
         let mut chunk = self.chunks[&handle].clone();
         let before = self.chunks.holders(&chunk).replicas().to_vec();
         chunk.want = self.chunks.coding(handle).map_or(chunk.want, |coding| coding.replicas);
-        let mut members = copies.members_since(chunk.epoch, &before);
+        let mut members = copies.current_members(chunk.epoch, &before);
         let readable = copies.strips.readable().filter(|_| members.is_empty());
         let may_hide_writes = losses.may_hide_writes(chunk.want);
         let are_current = readable.as_ref().is_some_and(|strips| {
             copies.strips.are_current(strips.label, copies.epoch(), self, handle)
-                && !(may_hide_writes && copies.strips.were_given_up(strips.label, self, handle))
+                && !(may_hide_writes && copies.strips.were_replaced(strips.label, self, handle))
         });
         // If both strips and replicas are outdated, the newer ones win.
         let strips = readable.filter(|strips| {
@@ -380,7 +391,7 @@ impl Metadata {
                 done.maybe_longer.extend(self.tree.path_of(self.chunks[&handle].file));
                 self.set_length(handle, length.into(), true);
             }
-            return self.sort_copies(handle, copies);
+            return self.mark_old_copies(handle, copies);
         }
         let has_outdated = !copies.members().is_empty();
         let was_written = chunk.length > 0
@@ -388,15 +399,15 @@ impl Metadata {
             || chunk.epoch.number() > 1
             || copies.all(handle).next().is_some();
         // The file ends where the outdated copy ends. A sealed chunk keeps its length, since others can follow.
-        let mut is_cut = false;
+        let mut is_truncated = false;
         if members.is_empty() && has_outdated {
             done.outdated.extend(self.tree.path_of(chunk.file));
             if accepts_outdated {
                 members = copies.members();
-                is_cut = !chunk.sealed;
+                is_truncated = !chunk.sealed;
             }
         }
-        done.uncertain += u64::from(may_hide_writes && self.is_uncertain(copies, &members));
+        done.uncertain += u64::from(may_hide_writes && self.may_lack_writes(copies, &members));
         // Skip the first epoch, in which a store that lacks the chunk would create it empty.
         chunk.epoch = Epoch::first(self.generation).next();
         if members.is_empty() {
@@ -414,17 +425,17 @@ impl Metadata {
                 }
             }
             if members.is_empty() {
-                members = vec![self.stores.nowhere(self.generation)];
+                members = vec![self.stores.placeholder_store(self.generation)];
             }
         }
         let config = copies.config.as_ref();
         done.moved += u64::from(config.is_some() && members != before);
         let leads = config.map_or(chunk.primary, |config| config.primary);
-        chunk.primary = one_of(&members, leads);
+        chunk.primary = choose_primary(&members, leads);
         chunk.set = self.chunks.intern(members.clone());
         let was_sealed = chunk.sealed;
         self.chunks.put(handle, chunk);
-        if is_cut {
+        if is_truncated {
             self.set_length(handle, copies.length, false);
         }
         if let Some(length) = config.and_then(|config| config.sealed).filter(|_| !was_sealed) {
@@ -436,7 +447,7 @@ impl Metadata {
             done.truncated.extend(self.tree.path_of(self.chunks[&handle].file));
             self.repeat_truncation(handle, length);
         }
-        self.sort_copies(handle, copies);
+        self.mark_old_copies(handle, copies);
     }
 
     /// Shortens a chunk as the lost masters did, since its stores discard the rest. If other chunks follow, a hole keeps them
@@ -460,7 +471,7 @@ impl Metadata {
     }
 
     /// Marks each reported copy or strip as an old copy, unless the recovered chunk uses it.
-    fn sort_copies(&mut self, handle: ChunkHandle, copies: &Copies) {
+    fn mark_old_copies(&mut self, handle: ChunkHandle, copies: &ReportedCopies) {
         let (used, is_lost) = (self.chunks.copies(handle), self.is_lost(handle));
         for (store, copy) in copies.all(handle) {
             let is_used = used.contains(&(store, copy));
@@ -482,7 +493,7 @@ impl Metadata {
 
     /// Whether the only copy that is left may lack changes, although nobody knows of a later configuration:
     /// its store could have been removed while it was away, if the lost ones were enough to go on.
-    fn is_uncertain(&self, copies: &Copies, members: &[StoreId]) -> bool {
+    fn may_lack_writes(&self, copies: &ReportedCopies, members: &[StoreId]) -> bool {
         let mut others = copies.config.iter().flat_map(|config| &config.members);
         members.len() == 1 && others.any(|member| self.is_declared_lost(*member))
     }
@@ -523,7 +534,7 @@ impl Metadata {
     }
 
     /// Gives a name to a file that has none yet.
-    fn name_file(&mut self, file: FileId, wall_ns: i64) -> Answer<()> {
+    fn link_into_lost_found(&mut self, file: FileId, wall_ns: i64) -> Answer<()> {
         let to = format!("{FOUND}/{file}").into_bytes();
         self.parent_of(&to, true, wall_ns)?;
         match self.change(&Mutation::Link { from: inode_path(file), to }, wall_ns) {
@@ -533,7 +544,12 @@ impl Metadata {
     }
 
     /// Creates a file for a chunk that no file refers to.
-    fn find_chunk(&mut self, handle: ChunkHandle, copies: &Copies, wall_ns: i64) -> Answer<()> {
+    fn adopt_unreferenced_chunk(
+        &mut self,
+        handle: ChunkHandle,
+        copies: &ReportedCopies,
+        wall_ns: i64,
+    ) -> Answer<()> {
         let mutation = Mutation::Create {
             path: format!("{FOUND}/{handle}").into(),
             mode: 0o600,
@@ -560,7 +576,8 @@ impl Metadata {
             }
             None => {
                 let config = copies.config.as_ref().expect("it has replicas");
-                (chunk.primary, chunk.set) = (one_of(&members, config.primary), self.chunks.intern(members));
+                (chunk.primary, chunk.set) =
+                    (choose_primary(&members, config.primary), self.chunks.intern(members));
                 self.chunks.put(handle, chunk);
                 config.sealed
             }
@@ -570,7 +587,7 @@ impl Metadata {
             self.set_length(handle, length, true);
         }
         if copies.strips.latest().is_some() {
-            self.sort_copies(handle, copies);
+            self.mark_old_copies(handle, copies);
         }
         Ok(())
     }

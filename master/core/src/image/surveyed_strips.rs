@@ -24,7 +24,7 @@ pub(super) struct SurveyedStrips {
 
 /// Enough strips with one label to read a chunk.
 #[derive(Clone, Debug)]
-pub(super) struct Readable {
+pub(super) struct ReadableStrips {
     code: ErasureCode,
     pub label: Epoch,
     pub length: u32,
@@ -55,7 +55,7 @@ impl SurveyedStrips {
     }
 
     /// The strips with the latest label of which enough are left.
-    pub fn readable(&self) -> Option<Readable> {
+    pub fn readable(&self) -> Option<ReadableStrips> {
         let labels: BTreeSet<Epoch> = self.strips.iter().map(|(_, strip)| strip.label).collect();
         labels.into_iter().rev().find_map(|label| {
             let of_label = || self.strips.iter().filter(|(_, strip)| strip.label == label);
@@ -68,7 +68,7 @@ impl SurveyedStrips {
             };
             let stores: Vec<_> =
                 (0..code.strips()).map(|position| at(position).map(|(store, _)| *store)).collect();
-            (stores.iter().flatten().count() >= code.data()).then_some(Readable {
+            (stores.iter().flatten().count() >= code.data()).then_some(ReadableStrips {
                 code,
                 label,
                 length,
@@ -79,7 +79,7 @@ impl SurveyedStrips {
 
     /// Whether a strip with this label was removed after all epochs in which the chunk is known to have had such strips.
     /// Then the chunk has got replicas, unless the strip has only moved to a store that is lost.
-    pub fn were_given_up(&self, label: Epoch, state: &Metadata, handle: ChunkHandle) -> bool {
+    pub fn were_replaced(&self, label: Epoch, state: &Metadata, handle: ChunkHandle) -> bool {
         let of_label = || self.strips.iter().filter(|(_, strip)| strip.label == label);
         // A job that builds a strip ends with a switch to that strip, in the next epoch.
         let by_jobs = of_label().map(|(_, strip)| strip.built.next());
@@ -113,14 +113,15 @@ impl SurveyedStrips {
     }
 }
 
-impl Readable {
+impl ReadableStrips {
     /// Stores `chunk` as a coded chunk with these strips. `chunk.want` is its configured number of replicas.
     pub fn adopt(self, state: &mut Metadata, handle: ChunkHandle, mut chunk: Chunk) {
-        let Readable { code, label, length, stores } = self;
+        let ReadableStrips { code, label, length, stores } = self;
         chunk.epoch = Epoch::first(state.generation).next();
         chunk.primary = *stores.iter().flatten().next().expect("enough strips are left");
-        let stores =
-            stores.into_iter().map(|store| store.unwrap_or_else(|| state.stores.nowhere(state.generation)));
+        let stores = stores
+            .into_iter()
+            .map(|store| store.unwrap_or_else(|| state.stores.placeholder_store(state.generation)));
         let stores = stores.collect();
         let coding = Coding { label, length, replicas: chunk.want };
         state.chunks.put_coded(handle, chunk, code, stores, coding);

@@ -10,7 +10,7 @@ mod changes;
 
 use super::hot_directories::HotDirectories;
 use crate::{Found, Metadata, PlaceKind};
-use changes::Change;
+use changes::PendingChange;
 use common::limits::CACHE_MS;
 use common::wire::cache::{
     CACHE_ANSWER_MS, CACHE_DIRECTORIES_MAX, CACHE_POLL_MS, CacheBegin, CacheDrop, CacheLease, CachePoll,
@@ -21,11 +21,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const LEASE: Span = Span::from_ms(CACHE_MS);
 /// A lease with less time left could expire while the mount's long poll is pending.
-const ENDS_SOON: Span = Span::from_ms(CACHE_POLL_MS + CACHE_ANSWER_MS);
+const RENEWAL_MARGIN: Span = Span::from_ms(CACHE_POLL_MS + CACHE_ANSWER_MS);
 /// If a mount takes longer than this to confirm an invalidation, the directory becomes hot.
-const SLOW: Span = Span::from_ms(50);
+const SLOW_INVALIDATION: Span = Span::from_ms(50);
 /// Retry delay for a mount that cannot get a lease at present.
-const PAUSE: Span = Span::from_ms(20);
+const RETRY_DELAY: Span = Span::from_ms(20);
 
 /// Limits on how much mounts cache, and thresholds for hot directories and slow mounts.
 #[derive(Clone, Copy, Debug)]
@@ -35,7 +35,7 @@ pub struct CacheBounds {
     /// Maximum number of directories of a mount.
     pub directories: usize,
     /// After this many invalidations within a second, a directory is hot: mounts stop caching its files.
-    pub hot_drops: u32,
+    pub hot_invalidations: u32,
     /// How long a directory stays hot the first time. The time doubles with each repeat, up to `hot_max`.
     pub hot: Span,
     /// The longest time for which a directory stays hot.
@@ -52,7 +52,7 @@ impl Default for CacheBounds {
         CacheBounds {
             pairs: 4_000_000,
             directories: 8192,
-            hot_drops: 16,
+            hot_invalidations: 16,
             hot: Span::from_ms(10_000),
             hot_max: Span::from_ms(600_000),
             slow_waits: 3,
@@ -85,19 +85,19 @@ pub struct CacheLeases {
     limited: BTreeSet<(FileId, u64)>,
     /// Pairs of a directory and the number of a lease under which it is cached.
     cached: BTreeSet<(FileId, u64)>,
-    changes: BTreeMap<u64, Change>,
+    changes: BTreeMap<u64, PendingChange>,
     /// Pairs of a directory and the number of a pending change that modifies it.
     changing: BTreeSet<(FileId, u64)>,
     /// Pairs of a directory and a pending change whose path only traverses it. Near the root, that is nearly
     /// every change.
-    passing: BTreeSet<(FileId, u64)>,
+    traversing: BTreeSet<(FileId, u64)>,
     hot: HotDirectories,
     /// For each mount, the times at which a change had to wait for its lease to expire.
     slow: BTreeMap<ClientId, Vec<Time>>,
     /// The leases with invalidations that the caller has yet to deliver.
     to_wake: BTreeSet<u64>,
     /// Whether all leases are to end, because this master offers its leadership to another one.
-    hands_over: bool,
+    is_handing_over: bool,
 }
 
 /// The lease of a mount.
@@ -115,11 +115,11 @@ struct Lease {
     /// Whether the lease may not be renewed, because something was moved out of `root`.
     has_to_end: bool,
     /// The number of the mount's last poll.
-    polled: u64,
+    last_poll: u64,
     /// The number of the last invalidation under this lease.
-    dropped: u64,
+    last_invalidation: u64,
     /// The invalidations that the mount has not confirmed, by number, with the time at which each was issued.
-    owed: BTreeMap<u64, (CacheDrop, Time)>,
+    unconfirmed: BTreeMap<u64, (CacheDrop, Time)>,
 }
 
 impl CacheLeases {
@@ -135,11 +135,11 @@ impl CacheLeases {
             cached: BTreeSet::new(),
             changes: BTreeMap::new(),
             changing: BTreeSet::new(),
-            passing: BTreeSet::new(),
-            hot: HotDirectories::new(bounds.hot_drops, bounds.hot, bounds.hot_max),
+            traversing: BTreeSet::new(),
+            hot: HotDirectories::new(bounds.hot_invalidations, bounds.hot, bounds.hot_max),
             slow: BTreeMap::new(),
             to_wake: BTreeSet::new(),
-            hands_over: false,
+            is_handing_over: false,
         }
     }
 
@@ -166,7 +166,7 @@ impl CacheLeases {
             (Some(id), Some((number, lease))) if lease.id == id && lease.until > now => number,
             (Some(_), _) => return no_lease(Span::default()),
             // A delayed duplicate of an earlier request.
-            (None, Some((_, lease))) if lease.attempt > request.attempt => return no_lease(PAUSE),
+            (None, Some((_, lease))) if lease.attempt > request.attempt => return no_lease(RETRY_DELAY),
             (None, Some((number, lease))) if lease.attempt == request.attempt && lease.until > now => number,
             (None, before) => {
                 if let Some((number, _)) = before {
@@ -174,16 +174,16 @@ impl CacheLeases {
                 }
                 let is_left = |root| {
                     let mut places = self.changes_in(root).flat_map(|change| change.places.keys());
-                    places.any(|place| place.kind == PlaceKind::Left && place.directory == root)
+                    places.any(|place| place.kind == PlaceKind::MovedOut && place.directory == root)
                 };
                 if root.is_some_and(is_left) {
-                    return no_lease(PAUSE);
+                    return no_lease(RETRY_DELAY);
                 }
-                let pause = self.refuses(now, mount);
+                let pause = self.lease_denied_for(now, mount);
                 if pause > Span::default() || acked + LEASE <= now {
-                    return no_lease(pause.max(PAUSE));
+                    return no_lease(pause.max(RETRY_DELAY));
                 }
-                self.last_end(now);
+                self.expire_leases(now);
                 self.add_lease(mount, root, request.attempt)
             }
         };
@@ -215,9 +215,19 @@ impl CacheLeases {
     fn add_lease(&mut self, mount: ClientId, root: Option<FileId>, attempt: u64) -> u64 {
         let number = self.number();
         let id = CacheLease { mount, term: self.term, number };
-        let (directories, owed) = (BTreeMap::new(), BTreeMap::new());
+        let (directories, unconfirmed) = (BTreeMap::new(), BTreeMap::new());
         let (until, has_to_end) = (Time(0), false);
-        let new = Lease { id, attempt, until, directories, root, has_to_end, polled: 0, dropped: 0, owed };
+        let new = Lease {
+            id,
+            attempt,
+            until,
+            directories,
+            root,
+            has_to_end,
+            last_poll: 0,
+            last_invalidation: 0,
+            unconfirmed,
+        };
         self.leases.insert(number, new);
         self.limited.extend(root.map(|root| (root, number)));
         self.mounts.insert(mount, number);
@@ -225,12 +235,12 @@ impl CacheLeases {
     }
 
     /// How long a mount must wait before it can get a lease. Zero if it can get one now.
-    fn refuses(&mut self, now: Time, mount: ClientId) -> Span {
+    fn lease_denied_for(&mut self, now: Time, mount: ClientId) -> Span {
         let CacheBounds { slow_waits, slow_within, .. } = self.bounds;
         self.slow.retain(|_, waits| waits.last().is_some_and(|at| now.since(*at) < slow_within));
         match self.slow.get(&mount).and_then(|waits| waits.last().filter(|_| waits.len() >= slow_waits)) {
             Some(last) => (*last + slow_within).since(now),
-            None if self.hands_over => PAUSE,
+            None if self.is_handing_over => RETRY_DELAY,
             None => Span::default(),
         }
     }
@@ -238,14 +248,14 @@ impl CacheLeases {
     /// Extends a lease, but to at most one lease period after its oldest unconfirmed invalidation, so that
     /// changes wait no longer than that.
     fn extend(&mut self, now: Time, acked: Time, number: u64) {
-        if self.refuses(now, self.leases[&number].id.mount) > Span::default()
+        if self.lease_denied_for(now, self.leases[&number].id.mount) > Span::default()
             || self.leases[&number].has_to_end
         {
             return;
         }
         let lease = self.leases.get_mut(&number).expect("the caller found it");
-        let owed = lease.owed.values().map(|(_, since)| *since + LEASE).min();
-        let limit = owed.filter(|_| !Mutant::StuckRenewed.on()).unwrap_or(Time::NEVER);
+        let unconfirmed = lease.unconfirmed.values().map(|(_, since)| *since + LEASE).min();
+        let limit = unconfirmed.filter(|_| !Mutant::StuckRenewed.on()).unwrap_or(Time::NEVER);
         lease.until = lease.until.max((acked + LEASE).min(limit));
     }
 
@@ -263,7 +273,7 @@ impl CacheLeases {
     }
 
     /// The number of the lease, if it is still valid. Removes the lease if it has expired.
-    fn live(&mut self, now: Time, id: CacheLease) -> Option<u64> {
+    fn valid_lease_number(&mut self, now: Time, id: CacheLease) -> Option<u64> {
         let number = self.mounts.get(&id.mount).copied().filter(|number| self.leases[number].id == id)?;
         if self.leases[&number].until > now {
             return Some(number);
@@ -275,30 +285,32 @@ impl CacheLeases {
     /// Handles a poll, in which a mount confirms invalidations and returns directories. Returns whether
     /// waiting changes may now be able to proceed.
     pub fn on_poll(&mut self, now: Time, poll: &CachePoll) -> bool {
-        let Some(number) = self.live(now, poll.lease) else { return true };
+        let Some(number) = self.valid_lease_number(now, poll.lease) else { return true };
         let lease = self.leases.get_mut(&number).expect("it is live");
         // A delayed duplicate of a poll could return a directory that the mount caches again.
-        if poll.number > lease.polled {
-            lease.polled = poll.number;
+        if poll.number > lease.last_poll {
+            lease.last_poll = poll.number;
             poll.returned.iter().for_each(|directory| self.unregister(*directory, number));
         }
         let lease = self.leases.get_mut(&number).expect("it is live");
-        let is_done = |drop: &u64| *drop <= poll.received && !poll.unfinished.contains(drop);
-        let done: Vec<u64> = lease.owed.keys().copied().filter(is_done).collect();
-        let done: Vec<_> = done.iter().filter_map(|drop| lease.owed.remove(drop)).collect();
-        let has_dropped = !done.is_empty();
-        for (drop, since) in done {
-            if drop.is_all {
-                self.unregister(drop.directory, number);
+        let is_done =
+            |invalidation: &u64| *invalidation <= poll.received && !poll.unfinished.contains(invalidation);
+        let done: Vec<u64> = lease.unconfirmed.keys().copied().filter(is_done).collect();
+        let done: Vec<_> =
+            done.iter().filter_map(|invalidation| lease.unconfirmed.remove(invalidation)).collect();
+        let has_confirmed = !done.is_empty();
+        for (invalidation, since) in done {
+            if invalidation.is_all {
+                self.unregister(invalidation.directory, number);
             }
-            if drop.is_hot {
-                self.hot.on_told(drop.directory, number, now + LEASE);
+            if invalidation.is_hot {
+                self.hot.on_confirmed(invalidation.directory, number, now + LEASE);
             }
-            if now.since(since) > SLOW {
-                self.hot.add_drops(drop.directory, now, u32::MAX);
+            if now.since(since) > SLOW_INVALIDATION {
+                self.hot.count_invalidations(invalidation.directory, now, u32::MAX);
             }
         }
-        has_dropped
+        has_confirmed
     }
 
     fn unregister(&mut self, directory: FileId, number: u64) {
@@ -307,8 +319,8 @@ impl CacheLeases {
     }
 
     /// Records that a change has waited from `since` until the mount's lease expired.
-    fn was_slow(&mut self, now: Time, since: Time, mount: ClientId, directory: FileId) {
-        self.hot.add_drops(directory, now, u32::MAX);
+    fn record_slow_mount(&mut self, now: Time, since: Time, mount: ClientId, directory: FileId) {
+        self.hot.count_invalidations(directory, now, u32::MAX);
         let waits = self.slow.entry(mount).or_default();
         // Overlapping waits for several invalidations count once.
         if waits.last().is_none_or(|last| *last <= since) {
@@ -329,10 +341,12 @@ impl CacheLeases {
         poll: &CachePoll,
         is_last: bool,
     ) -> Option<CacheReply> {
-        let Some(number) = self.live(now, poll.lease) else { return Some(no_lease(Span::default())) };
-        let drops = self.leases[&number].owed.range(poll.received + 1..);
-        let drops: Vec<CacheDrop> = drops.map(|(_, (drop, _))| drop.clone()).collect();
-        let is_ending = |lease: &Lease| lease.until.since(now) < ENDS_SOON;
+        let Some(number) = self.valid_lease_number(now, poll.lease) else {
+            return Some(no_lease(Span::default()));
+        };
+        let drops = self.leases[&number].unconfirmed.range(poll.received + 1..);
+        let drops: Vec<CacheDrop> = drops.map(|(_, (invalidation, _))| invalidation.clone()).collect();
+        let is_ending = |lease: &Lease| lease.until.since(now) < RENEWAL_MARGIN;
         let was_ending = is_ending(&self.leases[&number]);
         let is_due = !drops.is_empty() || is_last;
         if poll.renews && (is_due || was_ending) {
@@ -344,7 +358,7 @@ impl CacheLeases {
         Some(CacheReply::Renewed {
             left_ns: self.leases[&number].until.since(arrived).0,
             known_ns: state.clock_ns(),
-            directories: self.share() as u64,
+            directories: self.directories_per_mount() as u64,
             drops,
         })
     }
@@ -352,17 +366,17 @@ impl CacheLeases {
     /// Stops renewing leases, so that leadership can be transferred. Returns when the last lease expires, or
     /// `None` once all have expired.
     pub fn hand_over(&mut self, now: Time) -> Option<Time> {
-        self.hands_over = true;
-        self.last_end(now).filter(|_| !Mutant::OfferWithCaches.on())
+        self.is_handing_over = true;
+        self.expire_leases(now).filter(|_| !Mutant::OfferWithCaches.on())
     }
 
     /// Cancels `hand_over`: leases are granted and renewed again.
     pub fn stay(&mut self) {
-        self.hands_over = false;
+        self.is_handing_over = false;
     }
 
     /// Removes expired leases, and returns when the last remaining one expires.
-    fn last_end(&mut self, now: Time) -> Option<Time> {
+    fn expire_leases(&mut self, now: Time) -> Option<Time> {
         let over: Vec<u64> = self.leases.iter().filter(|(_, l)| l.until <= now).map(|(n, _)| *n).collect();
         over.into_iter().for_each(|number| self.end(number));
         self.leases.values().map(|lease| lease.until).max()
@@ -371,22 +385,22 @@ impl CacheLeases {
     // --- registrations ---------------------------------------------------------------------------
 
     /// The number of directories that each mount may register.
-    fn share(&self) -> usize {
+    fn directories_per_mount(&self) -> usize {
         self.bounds.directories.min(self.bounds.pairs / self.leases.len().max(1))
     }
 
     /// Records that a directory is cached under a lease. Returns false if that would exceed the bounds.
     fn register(&mut self, now: Time, number: u64, directory: FileId, only_paths: bool) -> bool {
-        let share = self.share();
+        let directories_per_mount = self.directories_per_mount();
         if self.cached.len() >= self.bounds.pairs {
-            self.last_end(now);
+            self.expire_leases(now);
         }
         let is_full = self.cached.len() >= self.bounds.pairs;
         let lease = self.leases.get_mut(&number).expect("the caller found it");
         let count = lease.directories.len();
         match lease.directories.get_mut(&directory) {
             Some(had_only_paths) => *had_only_paths &= only_paths,
-            None if is_full || count >= share => return false,
+            None if is_full || count >= directories_per_mount => return false,
             None => {
                 lease.directories.insert(directory, only_paths);
                 self.cached.insert((directory, number));
@@ -396,8 +410,11 @@ impl CacheLeases {
             self.hot.on_registered(directory, number);
             // The mount may have applied a hot-directory invalidation before this request. Its late
             // confirmation must not mark the directory as uncached.
-            let owed = lease.owed.values_mut().filter(|(drop, _)| drop.directory == directory);
-            owed.for_each(|(drop, _)| drop.is_hot = false);
+            let unconfirmed = lease
+                .unconfirmed
+                .values_mut()
+                .filter(|(invalidation, _)| invalidation.directory == directory);
+            unconfirmed.for_each(|(invalidation, _)| invalidation.is_hot = false);
         }
         true
     }
@@ -411,7 +428,7 @@ impl CacheLeases {
         state: &Metadata,
         found: &Found,
     ) -> MayCache {
-        let Some((id, number)) = lease.and_then(|id| Some((id, self.live(now, id)?))) else {
+        let Some((id, number)) = lease.and_then(|id| Some((id, self.valid_lease_number(now, id)?))) else {
             return MayCache::default();
         };
         let is_delegated = |directory: FileId| state.delegated_to(directory).is_some();
@@ -434,7 +451,7 @@ impl CacheLeases {
             if is_changing && found.is_directory {
                 // Count this towards the directory becoming hot: under constant changes, its attributes could
                 // hardly ever be cached.
-                self.hot.add_drops(home, now, 1);
+                self.hot.count_invalidations(home, now, 1);
             }
             let may_attr = !is_changing && (found.is_directory || !may.is_hot);
             may.attr = (may_attr && self.register(now, number, home, may.is_hot)).then_some(home);
@@ -457,7 +474,7 @@ impl CacheLeases {
         state: &Metadata,
         directory: FileId,
     ) -> MayCache {
-        let Some((id, number)) = lease.and_then(|id| Some((id, self.live(now, id)?))) else {
+        let Some((id, number)) = lease.and_then(|id| Some((id, self.valid_lease_number(now, id)?))) else {
             return MayCache::default();
         };
         let may = !self.is_changing(id, directory, |_| true)

@@ -1,12 +1,12 @@
 //! The schedule of conversions: finds the chunks that are not stored as their erasure policy says, begins their jobs, and
 //! ends jobs that take too long. Only the jobs are in the masters' log; a new leader restarts the search.
 //!
-//! The caller goes through these steps in each round: `on_news`, `end_late_jobs`, `search`, and then `next` until there is
+//! The caller goes through these steps in each round: `on_store_observations`, `end_late_jobs`, `search`, and then `next` until there is
 //! nothing more to do.
 
-use super::StripNews;
+use super::StoreObservations;
 use crate::chunks::table::Coding;
-use crate::planner::forms::{Fill, Lack};
+use crate::planner::forms::{FillLimit, Shortage};
 use crate::planner::{KnownStores, Planner, StoreView, Traffic};
 use crate::strips::policy;
 use crate::{Chunk, Command, Holders, Job, JobPlan, Metadata};
@@ -27,9 +27,9 @@ const CONSIDERED_MAX: usize = 64;
 const JOBS_MIN: usize = 4;
 /// Maximum backoff after a failed job. The backoff starts at the delay of the erasure policy, and doubles
 /// while the cause is likely to last.
-const AGAIN_MAX: Span = Span::from_ms(3_600_000);
+const BACKOFF_MAX: Span = Span::from_ms(3_600_000);
 /// A coded chunk is coded again once truncation has removed at least 1/n of it.
-const TRUNCATED_PARTS: u64 = 4;
+const TRUNCATED_DIVISOR: u64 = 4;
 
 /// The limits of conversions. The simulator uses lower ones than the masters.
 #[derive(Clone, Copy, Debug)]
@@ -39,7 +39,7 @@ pub struct ConversionLimits {
     /// Time between two searches.
     pub search_every: Span,
     /// Least time between two jobs of a chunk, if the second one converts it.
-    pub again_min: Span,
+    pub backoff_min: Span,
     /// A job that takes longer is ended.
     pub attempt: Span,
 }
@@ -49,7 +49,7 @@ impl Default for ConversionLimits {
         ConversionLimits {
             bytes_min: CODED_BYTES_MIN,
             search_every: Span::from_ms(500),
-            again_min: Span::from_ms(2000),
+            backoff_min: Span::from_ms(2000),
             attempt: Span::from_ms(REPAIR_ATTEMPT_MS),
         }
     }
@@ -57,61 +57,61 @@ impl Default for ConversionLimits {
 
 /// Why a chunk is not stored as its policy says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Wait {
-    Turn,
-    TurnForReplicas,
-    NoRoomForReplicas,
-    Young,
+enum WaitReason {
+    Queued,
+    QueuedForReplicas,
+    NoSpaceForReplicas,
+    RecentlyChanged,
     Repair,
     Upgrade,
     FewReplicas(ErasureCode),
     ManyReplicas(ErasureCode),
-    Lacks(ErasureCode, Lack),
+    NoPlacement(ErasureCode, Shortage),
     /// The chunk's last job is too recent. Contains the failure, if the job failed.
-    After(Option<JobFailure>),
+    Backoff(Option<JobFailure>),
 }
 
-impl Wait {
+impl WaitReason {
     fn text(self) -> String {
         match self {
-            Wait::Turn | Wait::Lacks(_, Lack::Turn) => "other chunks are coded first".into(),
-            Wait::TurnForReplicas => "they get replicas again in turn, if stores have space for them".into(),
-            Wait::NoRoomForReplicas => {
+            WaitReason::Queued | WaitReason::NoPlacement(_, Shortage::Busy) => "other chunks are coded first".into(),
+            WaitReason::QueuedForReplicas => "they get replicas again in turn, if stores have space for them".into(),
+            WaitReason::NoSpaceForReplicas => {
                 "their replicas need enough servers and racks that could take them without becoming nearly full".into()
             }
-            Wait::ManyReplicas(code) => format!("{code} survives fewer losses than their replicas"),
-            Wait::Young => "their files have changed recently".into(),
-            Wait::Repair => "repairs go first".into(),
-            Wait::Upgrade => "a chunkserver with a replica needs an upgrade".into(),
-            Wait::FewReplicas(code) => format!("{code} needs more space than their replicas, or as much"),
-            Wait::Lacks(code, Lack::Servers) => {
+            WaitReason::ManyReplicas(code) => format!("{code} survives fewer losses than their replicas"),
+            WaitReason::RecentlyChanged => "their files have changed recently".into(),
+            WaitReason::Repair => "repairs go first".into(),
+            WaitReason::Upgrade => "a chunkserver with a replica needs an upgrade".into(),
+            WaitReason::FewReplicas(code) => format!("{code} needs more space than their replicas, or as much"),
+            WaitReason::NoPlacement(code, Shortage::Servers) => {
                 format!("{code} needs {} servers that are up, with space and a current build", code.strips())
             }
-            Wait::Lacks(code, Lack::Racks) => {
+            WaitReason::NoPlacement(code, Shortage::Racks) => {
                 format!(
                     "{code} needs {} servers of which at most {} share a rack",
                     code.strips(),
                     code.parity()
                 )
             }
-            Wait::After(None | Some(JobFailure::Written)) => {
+            WaitReason::Backoff(None | Some(JobFailure::Written)) => {
                 "they were written to recently, or their stores have changed".into()
             }
-            Wait::After(Some(JobFailure::NoSaving)) => {
+            WaitReason::Backoff(Some(JobFailure::NoSaving)) => {
                 "strips would save no space: the chunks are sparse, or share blocks with copies or snapshots"
                     .into()
             }
-            Wait::After(Some(JobFailure::ReplicasDiffer)) => {
+            WaitReason::Backoff(Some(JobFailure::ReplicasDiffer)) => {
                 "their replicas differ; run `cairn admin audit`".into()
             }
-            Wait::After(Some(JobFailure::BadData)) => {
+            WaitReason::Backoff(Some(JobFailure::BadData)) => {
                 "their strips did not match their checksums; check the servers' memory and disks".into()
             }
-            Wait::After(Some(JobFailure::Damaged)) => {
+            WaitReason::Backoff(Some(JobFailure::Damaged)) => {
                 "a replica or too many strips are damaged; start all servers that have one".into()
             }
-            Wait::After(Some(JobFailure::NoSpace)) => "a store was full; they are tried again".into(),
-            Wait::After(Some(JobFailure::Late)) => {
+            WaitReason::Backoff(Some(JobFailure::NoSpace)) => "a store was full; they are tried again".into(),
+            WaitReason::Backoff(Some(JobFailure::Late)) => {
                 "a store went down or was too slow; they are tried again".into()
             }
         }
@@ -120,27 +120,28 @@ impl Wait {
 
 /// The last job of a chunk.
 #[derive(Clone, Copy, Debug, Default)]
-struct Tried {
+struct LastJob {
     /// When the job was last seen running, or failed.
     at: Time,
     failure: Option<JobFailure>,
     /// How many jobs in a row have failed for a cause that is likely to last.
-    in_vain: u32,
+    lasting_failures: u32,
     /// The time of the file's last data change when the job began. A later change may remove the cause of a
     /// failure.
     changed_ns: i64,
 }
 
-impl Tried {
+impl LastJob {
     /// The number of failures that count for the backoff: none if the file's data has changed since.
-    fn in_vain(&self, changed_ns: i64) -> u32 {
-        if self.failure.is_some() && self.changed_ns == changed_ns { self.in_vain } else { 0 }
+    fn lasting_failures(&self, changed_ns: i64) -> u32 {
+        if self.failure.is_some() && self.changed_ns == changed_ns { self.lasting_failures } else { 0 }
     }
 
     /// Whether the chunk is still in its backoff, which starts at `pause`.
-    fn is_recent(&self, now: Time, pause: Span, changed_ns: i64) -> bool {
-        let doubled = pause.0.saturating_mul(1 << self.in_vain(changed_ns).saturating_sub(1).min(32));
-        now.since(self.at) < Span(doubled).min(AGAIN_MAX)
+    fn is_backing_off(&self, now: Time, pause: Span, changed_ns: i64) -> bool {
+        let doubled =
+            pause.0.saturating_mul(1 << self.lasting_failures(changed_ns).saturating_sub(1).min(32));
+        now.since(self.at) < Span(doubled).min(BACKOFF_MAX)
     }
 }
 
@@ -163,33 +164,37 @@ pub struct Conversions {
     is_paused: bool,
     queue: BTreeSet<ChunkHandle>,
     /// The chunk that was last taken from the queue. The next one follows it, so that each has its turn.
-    taken: ChunkHandle,
+    last_taken: ChunkHandle,
     /// How many chunks may still be considered in this round.
-    considers: usize,
-    tried: BTreeMap<ChunkHandle, Tried>,
+    budget_left: usize,
+    last_jobs: BTreeMap<ChunkHandle, LastJob>,
     /// The jobs in progress, and when this leader first saw them.
     began: BTreeMap<(ChunkHandle, Epoch), Time>,
     /// Numbers and bytes of the waiting chunks: so far in this pass over all chunks, and in the last one.
-    counting: BTreeMap<Wait, (u64, u64)>,
-    counted: Option<BTreeMap<Wait, (u64, u64)>>,
+    waiting_this_pass: BTreeMap<WaitReason, (u64, u64)>,
+    waiting_last_pass: Option<BTreeMap<WaitReason, (u64, u64)>>,
 }
 
 impl Conversions {
     /// Begins a round with the stores' capabilities and the jobs that have failed since the last round.
-    pub fn on_news(&mut self, now: Time, state: &Metadata, news: StripNews) {
-        (self.stores.able, self.untrimmed, self.considers) = (news.able, news.untrimmed, CONSIDERED_MAX);
+    pub fn on_store_observations(&mut self, now: Time, state: &Metadata, observed: StoreObservations) {
+        (self.stores.strip_capable, self.untrimmed, self.budget_left) =
+            (observed.strip_capable, observed.untrimmed, CONSIDERED_MAX);
         self.traffic.observe(now, state);
         for handle in state.jobs.keys() {
-            self.tried.entry(*handle).or_default().at = now;
+            self.last_jobs.entry(*handle).or_default().at = now;
         }
-        news.failures.into_iter().for_each(|(handle, why)| self.on_failure(now, handle, why));
+        observed.failures.into_iter().for_each(|(handle, why)| self.on_failure(now, handle, why));
     }
 
     fn on_failure(&mut self, now: Time, handle: ChunkHandle, why: JobFailure) {
-        let tried = self.tried.entry(handle).or_default();
-        let in_vain =
-            if matches!(why, JobFailure::Written | JobFailure::Late) { 0 } else { tried.in_vain + 1 };
-        *tried = Tried { at: now, failure: Some(why), in_vain, ..*tried };
+        let last_job = self.last_jobs.entry(handle).or_default();
+        let lasting_failures = if matches!(why, JobFailure::Written | JobFailure::Late) {
+            0
+        } else {
+            last_job.lasting_failures + 1
+        };
+        *last_job = LastJob { at: now, failure: Some(why), lasting_failures, ..*last_job };
     }
 
     /// Commands that end the jobs that have taken too long, or one of whose stores is down.
@@ -246,27 +251,28 @@ impl Conversions {
                     chunk.length.next_power_of_two(),
                 );
                 match (*lacks.entry(kind).or_insert_with(lack), code) {
-                    (None | Some(Lack::Turn), None) => Ok(Wait::TurnForReplicas),
-                    (None | Some(Lack::Turn), Some(_)) => Ok(Wait::Turn),
-                    (Some(_), None) => Err(Wait::NoRoomForReplicas),
-                    (Some(lack), Some(code)) => Err(Wait::Lacks(code, lack)),
+                    (None | Some(Shortage::Busy), None) => Ok(WaitReason::QueuedForReplicas),
+                    (None | Some(Shortage::Busy), Some(_)) => Ok(WaitReason::Queued),
+                    (Some(_), None) => Err(WaitReason::NoSpaceForReplicas),
+                    (Some(lack), Some(code)) => Err(WaitReason::NoPlacement(code, lack)),
                 }
             };
             let wait = goal.and_then(can_place);
             // The cached placement failure may be that of a similar chunk, so queue this chunk anyway.
-            let may_fit = matches!(wait, Ok(_) | Err(Wait::NoRoomForReplicas | Wait::Lacks(..)));
+            let may_fit =
+                matches!(wait, Ok(_) | Err(WaitReason::NoSpaceForReplicas | WaitReason::NoPlacement(..)));
             if may_fit && self.queue.len() < QUEUE_MAX {
                 self.queue.insert(handle);
             }
-            let (chunks, bytes) = self.counting.entry(wait.unwrap_or_else(|wait| wait)).or_default();
+            let (chunks, bytes) = self.waiting_this_pass.entry(wait.unwrap_or_else(|wait| wait)).or_default();
             (*chunks, *bytes) = (*chunks + 1, *bytes + chunk.length);
         }
         self.searched_at = Some(now);
         if examined < SEARCHED_MAX {
             self.last_searched = ChunkHandle::HOLE;
-            self.counted = Some(std::mem::take(&mut self.counting));
+            self.waiting_last_pass = Some(std::mem::take(&mut self.waiting_this_pass));
             // Keep failures for longer than the longest backoff.
-            self.tried.retain(|_, tried| now.since(tried.at).0 < 2 * AGAIN_MAX.0);
+            self.last_jobs.retain(|_, last_job| now.since(last_job.at).0 < 2 * BACKOFF_MAX.0);
         }
     }
 
@@ -284,42 +290,45 @@ impl Conversions {
         handle: ChunkHandle,
         chunk: &Chunk,
         policies: &mut Policies,
-    ) -> Option<Result<Option<ErasureCode>, Wait>> {
+    ) -> Option<Result<Option<ErasureCode>, WaitReason>> {
         if chunk.code().is_none() && chunk.length < self.limits.bytes_min {
             return None;
         }
         let holders = state.chunks.holders(chunk);
         let (policy, changed_ns) = policy_of(state, handle, chunk, policies)?;
-        let recent = |pause| self.tried.get(&handle).filter(|tried| tried.is_recent(now, pause, changed_ns));
+        let recent = |pause| {
+            self.last_jobs.get(&handle).filter(|last_job| last_job.is_backing_off(now, pause, changed_ns))
+        };
         let (code, after_ms) = match (policy, holders) {
             (ErasurePolicy::On { code, after_ms }, Holders::Replicas { .. }) => (code, after_ms),
             (_, Holders::Strips { .. })
                 if policy == ErasurePolicy::Off || self.is_truncated(state, handle, chunk) =>
             {
-                return Some(match recent(self.limits.again_min).and_then(|tried| tried.failure) {
-                    _ if holders.live(|id| state.stores.is_up(id)) == 0 => Err(Wait::Repair),
-                    Some(why) => Err(Wait::After(Some(why))),
+                return Some(match recent(self.limits.backoff_min).and_then(|last_job| last_job.failure) {
+                    _ if holders.live(|id| state.stores.is_up(id)) == 0 => Err(WaitReason::Repair),
+                    Some(why) => Err(WaitReason::Backoff(Some(why))),
                     None => Ok(None),
                 });
             }
             _ => return None,
         };
-        let pause = Span::from_ms(after_ms.min(AGAIN_MAX.ms_up())).max(self.limits.again_min);
-        let is_well =
+        let pause = Span::from_ms(after_ms.min(BACKOFF_MAX.ms_up())).max(self.limits.backoff_min);
+        let is_healthy =
             holders.stores().iter().all(|id| state.stores.is_up(*id)) && !state.needs_repair(handle);
         // Replicas that code different lengths of a truncated chunk would seem to differ.
         let trims = |id: &StoreId| !self.untrimmed.contains(id);
-        let can_code = |id: &StoreId| self.stores.able.contains(id) && trims(id) == trims(&chunk.primary);
+        let can_code =
+            |id: &StoreId| self.stores.strip_capable.contains(id) && trims(id) == trims(&chunk.primary);
         Some(match recent(pause) {
-            _ if !policy::saves_space(code, holders.want()) => Err(Wait::FewReplicas(code)),
-            _ if holders.want() > code.parity() + 1 => Err(Wait::ManyReplicas(code)),
-            _ if matches!(state.jobs.get(&handle), Some(Job::Building { .. })) => Err(Wait::Turn),
+            _ if !policy::saves_space(code, holders.want()) => Err(WaitReason::FewReplicas(code)),
+            _ if holders.want() > code.parity() + 1 => Err(WaitReason::ManyReplicas(code)),
+            _ if matches!(state.jobs.get(&handle), Some(Job::Building { .. })) => Err(WaitReason::Queued),
             _ if i128::from(wall_ns) - i128::from(changed_ns) < i128::from(after_ms) * 1_000_000 => {
-                Err(Wait::Young)
+                Err(WaitReason::RecentlyChanged)
             }
-            Some(tried) => Err(Wait::After(tried.failure)),
-            None if self.is_paused || !is_well => Err(Wait::Repair),
-            None if !holders.stores().iter().all(can_code) => Err(Wait::Upgrade),
+            Some(last_job) => Err(WaitReason::Backoff(last_job.failure)),
+            None if self.is_paused || !is_healthy => Err(WaitReason::Repair),
+            None if !holders.stores().iter().all(can_code) => Err(WaitReason::Upgrade),
             None => Ok(Some(code)),
         })
     }
@@ -329,7 +338,7 @@ impl Conversions {
     fn is_truncated(&self, state: &Metadata, handle: ChunkHandle, chunk: &Chunk) -> bool {
         state.chunks.coding(handle).is_some_and(|Coding { length, .. }| {
             let removed = u64::from(length).saturating_sub(chunk.length);
-            removed >= self.limits.bytes_min.max(u64::from(length) / TRUNCATED_PARTS)
+            removed >= self.limits.bytes_min.max(u64::from(length) / TRUNCATED_DIVISOR)
                 && self.untrimmed.is_empty()
         })
     }
@@ -338,16 +347,16 @@ impl Conversions {
     pub fn next(&mut self, now: Time, wall_ns: i64, state: &Metadata) -> Option<Command> {
         self.stores.wall_ns = wall_ns;
         // The caller may just have begun a job, which can end before the next round.
-        if self.considers < CONSIDERED_MAX {
+        if self.budget_left < CONSIDERED_MAX {
             self.traffic.observe(now, state);
         }
         // A job that waits for a takeover uses no disk, and never ends if its replicas are lost.
         let building = state.jobs.values().filter(|job| matches!(job, Job::Building { .. })).count();
         let mut view = None;
-        while self.considers > 0 && building < JOBS_MIN.max(self.stores.able.len() / 2) {
-            let handle = *self.queue.range(self.taken..).next().or(self.queue.first())?;
+        while self.budget_left > 0 && building < JOBS_MIN.max(self.stores.strip_capable.len() / 2) {
+            let handle = *self.queue.range(self.last_taken..).next().or(self.queue.first())?;
             self.queue.remove(&handle);
-            (self.taken, self.considers) = (handle, self.considers - 1);
+            (self.last_taken, self.budget_left) = (handle, self.budget_left - 1);
             let Some(chunk) = state.chunk(handle).filter(|_| !state.jobs.contains_key(&handle)) else {
                 continue;
             };
@@ -365,8 +374,10 @@ impl Conversions {
             if let Some(plan) = plan {
                 let changed_ns =
                     policy_of(state, handle, chunk, &mut Policies::new()).map_or(0, |(_, ns)| ns);
-                let in_vain = self.tried.get(&handle).map_or(0, |tried| tried.in_vain(changed_ns));
-                self.tried.insert(handle, Tried { at: now, failure: None, in_vain, changed_ns });
+                let lasting_failures =
+                    self.last_jobs.get(&handle).map_or(0, |last_job| last_job.lasting_failures(changed_ns));
+                self.last_jobs
+                    .insert(handle, LastJob { at: now, failure: None, lasting_failures, changed_ns });
                 return Some(Command::Recode { handle, epoch: chunk.epoch, plan });
             }
         }
@@ -375,12 +386,12 @@ impl Conversions {
 
     /// The chunks that are not stored as their policy says, most bytes first. `None` until all chunks have been examined.
     pub fn waiting(&self) -> Option<Vec<WaitingChunks>> {
-        let item = |(wait, (chunks, bytes)): (&Wait, &(u64, u64))| WaitingChunks {
+        let item = |(wait, (chunks, bytes)): (&WaitReason, &(u64, u64))| WaitingChunks {
             why: wait.text(),
             chunks: *chunks,
             bytes: *bytes,
         };
-        let mut waiting: Vec<_> = self.counted.as_ref()?.iter().map(item).collect();
+        let mut waiting: Vec<_> = self.waiting_last_pass.as_ref()?.iter().map(item).collect();
         waiting.sort_by_key(|item| std::cmp::Reverse(item.bytes));
         Some(waiting)
     }
@@ -391,10 +402,10 @@ fn stores_for(
     planner: Planner,
     handle: ChunkHandle,
     code: Option<ErasureCode>,
-) -> Result<Vec<StoreId>, Lack> {
+) -> Result<Vec<StoreId>, Shortage> {
     match code {
         Some(code) => planner.stores_for_strips(handle, code),
-        None => planner.stores_for_replicas(handle, Fill::Spare),
+        None => planner.stores_for_replicas(handle, FillLimit::Spare),
     }
 }
 

@@ -12,7 +12,7 @@ pub enum Decision {
     /// Propose this command, and reply with its result.
     Propose(Command),
     /// The decision depends on the leader's own timers, not only on the replicated state.
-    Count,
+    NeedsLeader,
 }
 
 impl Metadata {
@@ -26,11 +26,11 @@ impl Metadata {
             // epoch.
             StoreRequest::Takeover { store, handle, epoch } => {
                 let command = Command::Reconfigure { handle, epoch, remove: vec![], primary: Some(store) };
-                self.of_its_primary(store, handle, epoch, || Decision::Propose(command))
+                self.if_primary(store, handle, epoch, || Decision::Propose(command))
             }
             // Usually no snapshot needs the chunk, and no log entry is necessary.
             StoreRequest::Fork { store, handle, epoch } => {
-                self.of_its_primary(store, handle, epoch, || match self.is_fork_due(handle) {
+                self.if_primary(store, handle, epoch, || match self.is_fork_due(handle) {
                     true => Decision::Propose(Command::Fork { handle, epoch }),
                     false => Decision::Answer(StoreReply::Fork { to: None, snapshot: self.last_snapshot() }),
                 })
@@ -64,12 +64,12 @@ impl Metadata {
             StoreRequest::ListCopies { store, after } => {
                 Ok(Decision::Answer(StoreReply::Copies(self.copies_on(store, after))))
             }
-            _ => Ok(Decision::Count),
+            _ => Ok(Decision::NeedsLeader),
         }
     }
 
     /// If the store is not the chunk's primary in this epoch, the answer is the current configuration.
-    fn of_its_primary(
+    fn if_primary(
         &self,
         store: StoreId,
         handle: ChunkHandle,

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 /// delegations.
 const RETURN_LIMIT: Span = Span::from_ms(DELEGATION_RETURN_MS);
 /// An unanswered recall is repeated after this time.
-const ASK_AGAIN: Span = Span::from_ms(LOCK_WAIT_MS);
+const RECALL_RETRY: Span = Span::from_ms(LOCK_WAIT_MS);
 /// A client that is silent for this long loses its delegations even if no other client needs them.
 const IDLE_LIMIT: Span = Span::from_ms(30 * 60_000);
 
@@ -36,20 +36,20 @@ pub struct DelegationLeases {
 
 #[derive(Clone, Debug, Default)]
 struct Lease {
-    heard: Time,
+    renewed_at: Time,
     /// The directories that other clients need, and since when.
-    wanted: BTreeMap<FileId, Time>,
+    recalled: BTreeMap<FileId, Time>,
     all: bool,
     /// Whether the client's delegations are being revoked.
     ends: bool,
     /// When the recalls were last sent to the client.
-    told: Option<Time>,
+    recalls_sent_at: Option<Time>,
 }
 
 impl Lease {
     /// The time of the oldest pending recall.
     fn since(&self) -> Option<Time> {
-        self.wanted.values().min().copied()
+        self.recalled.values().min().copied()
     }
 }
 
@@ -76,40 +76,40 @@ impl DelegationLeases {
         if lease.since().is_some_and(|since| at.since(since) > RETURN_LIMIT) {
             return Poll::Refused("it has not returned a directory in time");
         }
-        lease.heard = lease.heard.max(at);
+        lease.renewed_at = lease.renewed_at.max(at);
         if is_first { Poll::First } else { Poll::Renewed }
     }
 
     /// Recalls a directory that another client needs. Returns whether the recall is new.
     pub fn recall(&mut self, conflict: DelegationConflict, now: Time) -> bool {
         let lease = self.leases.entry(conflict.holder).or_default();
-        let is_new = !lease.wanted.contains_key(&conflict.directory) || conflict.all && !lease.all;
-        lease.wanted.entry(conflict.directory).or_insert(now);
+        let is_new = !lease.recalled.contains_key(&conflict.directory) || conflict.all && !lease.all;
+        lease.recalled.entry(conflict.directory).or_insert(now);
         lease.all |= conflict.all;
         if is_new {
-            lease.told = None;
+            lease.recalls_sent_at = None;
         }
         is_new
     }
 
     /// The recalls to send to a client. Empty if they were sent a moment ago.
     pub fn recalls(&mut self, holder: ClientId, now: Time) -> DirectoryRecalls {
-        let Some(lease) = self.leases.get_mut(&holder).filter(|lease| !lease.wanted.is_empty()) else {
+        let Some(lease) = self.leases.get_mut(&holder).filter(|lease| !lease.recalled.is_empty()) else {
             return DirectoryRecalls::default();
         };
-        if lease.told.is_some_and(|told| now.since(told) < ASK_AGAIN) {
+        if lease.recalls_sent_at.is_some_and(|recalls_sent_at| now.since(recalls_sent_at) < RECALL_RETRY) {
             return DirectoryRecalls::default();
         }
-        lease.told = Some(now);
-        DirectoryRecalls { directories: lease.wanted.keys().copied().collect(), all: lease.all }
+        lease.recalls_sent_at = Some(now);
+        DirectoryRecalls { directories: lease.recalled.keys().copied().collect(), all: lease.all }
     }
 
     /// Clears the recalls of returned directories. `has` says whether the client still holds a directory.
     pub fn returned(&mut self, holder: ClientId, has: impl Fn(FileId) -> bool) {
         if let Some(lease) = self.leases.get_mut(&holder) {
-            lease.wanted.retain(|directory, _| has(*directory));
-            if lease.wanted.is_empty() {
-                (lease.told, lease.all) = (None, false);
+            lease.recalled.retain(|directory, _| has(*directory));
+            if lease.recalled.is_empty() {
+                (lease.recalls_sent_at, lease.all) = (None, false);
             }
         }
     }
@@ -119,12 +119,12 @@ impl DelegationLeases {
     /// then.
     pub fn is_over(&self, holder: ClientId, now: Time, began: Time) -> bool {
         let lease = self.leases.get(&holder);
-        let heard = lease.map_or(began, |lease| lease.heard.max(began));
-        let limit = match lease.is_some_and(|lease| !lease.wanted.is_empty()) {
+        let renewed_at = lease.map_or(began, |lease| lease.renewed_at.max(began));
+        let limit = match lease.is_some_and(|lease| !lease.recalled.is_empty()) {
             true => Span::from_ms(DELEGATION_SILENT_MS),
             false => IDLE_LIMIT,
         };
-        self.ends(holder) || now.since(heard) > limit
+        self.ends(holder) || now.since(renewed_at) > limit
     }
 
     /// Marks a client's delegations as being revoked, so that no later poll renews them.

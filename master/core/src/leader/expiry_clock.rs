@@ -14,18 +14,18 @@ const OUTAGE_MIN_NS: u64 = REPORT_NS / 2;
 #[derive(Clone, Debug, Default)]
 pub struct ExpiryClock {
     /// When the leader last had a majority.
-    served_ns: Option<u64>,
+    last_quorum_ns: Option<u64>,
     /// After an outage the clock shows the start of this range, until its end.
     stopped_ns: std::ops::Range<u64>,
 }
 
 impl ExpiryClock {
     /// Records that the leader has a quorum at this time.
-    pub fn on_served(&mut self, now_ns: u64) {
+    pub fn on_quorum(&mut self, now_ns: u64) {
         if self.outage_start(now_ns).is_some() {
             self.stopped_ns = self.time_ns(now_ns)..now_ns + REPORT_NS;
         }
-        self.served_ns = Some(now_ns);
+        self.last_quorum_ns = Some(now_ns);
     }
 
     /// The clock's reading at the log time `now_ns`.
@@ -35,6 +35,6 @@ impl ExpiryClock {
     }
 
     fn outage_start(&self, now_ns: u64) -> Option<u64> {
-        self.served_ns.filter(|served_ns| now_ns.saturating_sub(*served_ns) > OUTAGE_MIN_NS)
+        self.last_quorum_ns.filter(|last_quorum_ns| now_ns.saturating_sub(*last_quorum_ns) > OUTAGE_MIN_NS)
     }
 }

@@ -7,15 +7,15 @@ use common::{Span, StoreId, Time};
 use std::collections::BTreeMap;
 
 /// Reports about a live store are believed when they have continued for this long.
-const BELIEVED: Span = Span::from_ms(2000);
+const CONFIRMED_AFTER: Span = Span::from_ms(2000);
 /// A primary that has reported two live stores for this long, which nobody else reports, is faulty itself.
 /// Reports about a slow store, or one that is suspected already, are also believed after this time.
-const SICK: Span = Span::from_ms(1000);
+const CONFIRMED_EARLY_AFTER: Span = Span::from_ms(1000);
 /// Reports that are not repeated within this time have ended. Primaries repeat them every 100 ms, for several
 /// replicas in turn, and those about corrupt copies twice a second.
-const PAUSE: Span = Span::from_ms(1500);
+const REPORT_TIMEOUT: Span = Span::from_ms(1500);
 /// A store with a slow disk repeats its report within this time.
-const LATE: Span = Span::from_ms(500);
+const SLOW_DISK_REPORT_TIMEOUT: Span = Span::from_ms(500);
 /// A slow store may take itself out of service only if at most 1/n of all stores are down or slow, itself
 /// included. A single store always may.
 const SELF_FENCED_SHARE: usize = 8;
@@ -83,7 +83,7 @@ impl FailureDetector {
     /// Records a store's report about another one, or about itself. Returns for how long such reports have
     /// continued without a pause.
     pub fn record_report(&mut self, now: Time, reporter: StoreId, suspect: StoreId) -> Span {
-        self.reports.retain(|_, (_, last)| now.since(*last) < PAUSE);
+        self.reports.retain(|_, (_, last)| now.since(*last) < REPORT_TIMEOUT);
         let (since, last) = self.reports.entry((reporter, suspect)).or_insert((now, now));
         *last = now;
         now.since(*since)
@@ -91,7 +91,7 @@ impl FailureDetector {
 
     /// Records that a store reports a corrupt copy. Returns whether it has done so for long enough.
     pub fn is_corruption_confirmed(&mut self, now: Time, store: StoreId) -> bool {
-        self.record_report(now, store, store) >= BELIEVED
+        self.record_report(now, store, store) >= CONFIRMED_AFTER
     }
 
     /// Judges a primary's report about replicas of a chunk.
@@ -102,7 +102,7 @@ impl FailureDetector {
         suspects: &[StoreId],
         what: FailureReport,
         members: &[StoreId],
-        standing: impl Fn(StoreId) -> StoreLiveness,
+        liveness: impl Fn(StoreId) -> StoreLiveness,
     ) -> Verdict {
         let mut verdict = Verdict::default();
         let mut longest = Span(0);
@@ -111,23 +111,24 @@ impl FailureDetector {
             longest = longest.max(reported_for);
             // The primary has already watched a slow replica for some time.
             let soon = what == FailureReport::Slow || self.is_suspected(now, member);
-            let believed = if soon { SICK } else { BELIEVED };
-            let gone = match standing(member) {
+            let believed = if soon { CONFIRMED_EARLY_AFTER } else { CONFIRMED_AFTER };
+            let gone = match liveness(member) {
                 StoreLiveness::Live => reported_for > believed,
                 StoreLiveness::Unreachable => true,
                 StoreLiveness::Expected => false,
             };
             verdict.remove.extend(gone.then_some(member));
         }
-        let live = |id: &StoreId| standing(*id) == StoreLiveness::Live;
-        let alone: Vec<StoreId> = self.suspects_only_of(reporter).into_iter().filter(live).collect();
+        let live = |id: &StoreId| liveness(*id) == StoreLiveness::Live;
+        let alone: Vec<StoreId> = self.reported_only_by(reporter).into_iter().filter(live).collect();
         let denied = members.iter().any(|m| alone.contains(m));
-        let sick = alone.len() > 1 && longest > SICK || self.is_suspected(now, reporter);
+        let is_reporter_faulty =
+            alone.len() > 1 && longest > CONFIRMED_EARLY_AFTER || self.is_suspected(now, reporter);
         // Enough replicas must remain without the reporter.
         let others = members.iter().filter(|m| **m != reporter && live(m)).count();
-        if denied && sick && others >= MIN_REPLICAS {
+        if denied && is_reporter_faulty && others >= MIN_REPLICAS {
             verdict = Verdict { remove: vec![reporter], suspect: vec![reporter] };
-        } else if longest > BELIEVED || what == FailureReport::Slow {
+        } else if longest > CONFIRMED_AFTER || what == FailureReport::Slow {
             verdict.suspect = verdict.remove.clone();
         }
         for store in &verdict.suspect {
@@ -147,7 +148,7 @@ impl FailureDetector {
         stores: usize,
         down: usize,
     ) -> bool {
-        self.late.retain(|_, last| now.since(*last) < LATE);
+        self.late.retain(|_, last| now.since(*last) < SLOW_DISK_REPORT_TIMEOUT);
         self.late.insert(store, now);
         let away = down + self.late.len();
         let others_do_better = away <= (stores / SELF_FENCED_SHARE).max(1) && stores - away >= MIN_REPLICAS;
@@ -181,7 +182,7 @@ impl FailureDetector {
     }
 
     /// The stores that only this primary reports at present.
-    fn suspects_only_of(&self, reporter: StoreId) -> Vec<StoreId> {
+    fn reported_only_by(&self, reporter: StoreId) -> Vec<StoreId> {
         let others = || self.reports.keys().filter(|(by, of)| by != of && *by != reporter);
         let own = self.reports.keys().filter(|(by, of)| by != of && *by == reporter);
         own.map(|(_, of)| *of).filter(|id| !others().any(|(_, of)| of == id)).collect()
@@ -199,45 +200,45 @@ mod tests {
 
     /// Reports one of these stores after the other, every 100 ms. Returns the first verdict that removes a
     /// replica, and the time in milliseconds.
-    fn go_on(
+    fn report_until_removal(
         suspicion: &mut FailureDetector,
         accused: &[StoreId],
         gone: &[StoreId],
     ) -> Option<(u64, Verdict)> {
-        let standing = |id| if gone.contains(&id) { StoreLiveness::Unreachable } else { StoreLiveness::Live };
+        let liveness = |id| if gone.contains(&id) { StoreLiveness::Unreachable } else { StoreLiveness::Live };
         (0..100u64).find_map(|n| {
             let (now, of) = (Time(Span::from_ms(n * 100).0), accused[n as usize % accused.len()]);
-            let verdict = suspicion.judge(now, A, &[of], FailureReport::Silent, &[A, B, C], standing);
+            let verdict = suspicion.judge(now, A, &[of], FailureReport::Silent, &[A, B, C], liveness);
             (!verdict.remove.is_empty()).then_some((n * 100, verdict))
         })
     }
 
     #[test]
     fn a_store_that_is_gone_is_removed_at_once_and_not_suspected() {
-        let done = go_on(&mut FailureDetector::default(), &[B], &[B]);
+        let done = report_until_removal(&mut FailureDetector::default(), &[B], &[B]);
         assert_eq!(done, Some((0, Verdict { remove: vec![B], suspect: vec![] })));
     }
 
     #[test]
     fn a_live_store_is_removed_after_two_seconds_of_reports() {
-        let done = go_on(&mut FailureDetector::default(), &[B], &[]);
+        let done = report_until_removal(&mut FailureDetector::default(), &[B], &[]);
         assert_eq!(done, Some((2100, Verdict { remove: vec![B], suspect: vec![B] })));
     }
 
     #[test]
     fn a_primary_that_alone_reports_several_stores_is_removed_itself() {
-        let done = go_on(&mut FailureDetector::default(), &[B, C], &[]);
+        let done = report_until_removal(&mut FailureDetector::default(), &[B, C], &[]);
         assert_eq!(done, Some((1200, Verdict { remove: vec![A], suspect: vec![A] })));
     }
 
     #[test]
     fn a_primary_whose_reports_others_confirm_is_not_blamed() {
         let mut suspicion = FailureDetector::default();
-        let standing = |_| StoreLiveness::Live;
+        let liveness = |_| StoreLiveness::Live;
         let done = (0..100u64).find_map(|n| {
             let now = Time(Span::from_ms(n * 100).0);
-            suspicion.judge(now, D, &[B, C], FailureReport::Silent, &[D, B, C], standing);
-            let verdict = suspicion.judge(now, A, &[B, C], FailureReport::Silent, &[A, B, C], standing);
+            suspicion.judge(now, D, &[B, C], FailureReport::Silent, &[D, B, C], liveness);
+            let verdict = suspicion.judge(now, A, &[B, C], FailureReport::Silent, &[A, B, C], liveness);
             (!verdict.remove.is_empty()).then_some((n * 100, verdict.remove))
         });
         assert_eq!(done, Some((2100, vec![B, C])));
@@ -261,12 +262,12 @@ mod tests {
     #[test]
     fn reports_about_dead_stores_and_own_corrupt_copies_do_not_count_against_a_primary() {
         let mut suspicion = FailureDetector::default();
-        let standing = |id| if id == D { StoreLiveness::Unreachable } else { StoreLiveness::Live };
+        let liveness = |id| if id == D { StoreLiveness::Unreachable } else { StoreLiveness::Live };
         let done = (0..100u64).find_map(|n| {
             let now = Time(Span::from_ms(n * 100).0);
             suspicion.is_corruption_confirmed(now, A);
-            suspicion.judge(now, A, &[D], FailureReport::Silent, &[A, C, D], standing);
-            let verdict = suspicion.judge(now, A, &[B], FailureReport::Silent, &[A, B, C], standing);
+            suspicion.judge(now, A, &[D], FailureReport::Silent, &[A, C, D], liveness);
+            let verdict = suspicion.judge(now, A, &[B], FailureReport::Silent, &[A, B, C], liveness);
             (!verdict.remove.is_empty()).then_some((n * 100, verdict.remove))
         });
         assert_eq!(done, Some((2100, vec![B])));

@@ -25,14 +25,14 @@ use std::fmt::Display;
 
 /// A repeatedly slow store, or a corrupt copy that is not replaced, is only reported after this many
 /// milliseconds, because both often resolve themselves. Other problems are reported at once.
-const LASTING_MS: u64 = 60_000;
+const PERSISTENT_AFTER_MS: u64 = 60_000;
 /// A store that is down for less than this many milliseconds may just be restarting, so its version still
 /// counts.
 const RESTART_MS: u64 = 60_000;
 /// The repair of a chunk is stalled after this time, in milliseconds.
 const STALLED_MS: u64 = 15 * 60_000;
 /// Mixed versions are reported after this many milliseconds, by which an upgrade should be complete.
-const MIXED_MS: u64 = 24 * 3_600_000;
+const MIXED_VERSIONS_MS: u64 = 24 * 3_600_000;
 /// A scrub is late after one and a half periods, but not before this many milliseconds: a shorter period only means
 /// that it should never pause.
 const SCRUB_LATE_MIN_MS: u64 = 7 * 24 * 3_600_000;
@@ -99,7 +99,7 @@ pub struct MasterView {
 
 /// Chunks with the same problem.
 #[derive(Default)]
-struct Affected {
+struct AffectedChunks {
     chunks: u64,
     ms: u64,
     /// Examples of affected files.
@@ -110,9 +110,9 @@ struct Affected {
     has_strips: bool,
 }
 
-impl Affected {
+impl AffectedChunks {
     fn problem(self, code: &str, remedy: String) -> Option<Problem> {
-        let Affected { chunks, ms, files, has_strips, .. } = self;
+        let AffectedChunks { chunks, ms, files, has_strips, .. } = self;
         let strips = " A coded chunk counts as one replica more than the strips that it can still lose.";
         let remedy = remedy + if has_strips { strips } else { "" };
         (chunks > 0).then(|| problem(code, Severity::Critical, chunks, ms, files, remedy))
@@ -155,7 +155,7 @@ fn problem_of(
 }
 
 /// The argument for a suggested command: the id if there is exactly one, otherwise the placeholder `or`.
-fn only<T: Ord + Display>(ids: impl IntoIterator<Item = T>, or: &str) -> String {
+fn sole_id_or<T: Ord + Display>(ids: impl IntoIterator<Item = T>, or: &str) -> String {
     let ids: BTreeSet<T> = ids.into_iter().collect();
     match ids.first() {
         Some(id) if ids.len() == 1 => id.to_string(),
@@ -164,12 +164,12 @@ fn only<T: Ord + Display>(ids: impl IntoIterator<Item = T>, or: &str) -> String 
 }
 
 /// The first ids or names of a list: `cs1, cs2 and 3 more`.
-fn first_of<T: Display>(all: impl IntoIterator<Item = T>) -> String {
+fn abbreviated_list<T: Display>(all: impl IntoIterator<Item = T>) -> String {
     let all: Vec<String> = all.into_iter().map(|item| item.to_string()).collect();
-    let named = all[..all.len().min(PROBLEM_ITEMS_MAX)].join(", ");
+    let with_store_names = all[..all.len().min(PROBLEM_ITEMS_MAX)].join(", ");
     match all.len().saturating_sub(PROBLEM_ITEMS_MAX) {
-        0 => named,
-        more => format!("{named} and {more} more"),
+        0 => with_store_names,
+        more => format!("{with_store_names} and {more} more"),
     }
 }
 
@@ -179,8 +179,8 @@ fn how_to_start(kind: &str, hosts: &BTreeSet<String>, view: &LeaderView) -> Stri
     let is_local = hosts.iter().all(|host| is_loopback(host) == Some(true));
     let (place, there) = match hosts.len() {
         _ if is_local => ("its host".into(), "on that host"),
-        1 => (format!("host {}", first_of(hosts)), "on that host"),
-        _ => (format!("hosts {}", first_of(hosts)), "on one of these hosts at a time"),
+        1 => (format!("host {}", abbreviated_list(hosts)), "on that host"),
+        _ => (format!("hosts {}", abbreviated_list(hosts)), "on one of these hosts at a time"),
     };
     let cost = match view.masters.is_empty() || hosts.iter().all(|host| has_majority_without(host, view)) {
         true => "",
@@ -200,13 +200,13 @@ pub struct HealthCheck<'a> {
     access: &'a Access,
     cold_policies: &'a OrdMap<FileId, ColdPolicy>,
     /// For quota usage, which depends on nearly all parts of the state.
-    whole: &'a Metadata,
+    state: &'a Metadata,
 }
 
 impl Metadata {
     pub fn health(&self) -> HealthCheck<'_> {
         let Metadata { stores, chunks, repairs, tree, access, cold_policies, .. } = self;
-        HealthCheck { stores, chunks, repairs, tree, access, cold_policies, whole: self }
+        HealthCheck { stores, chunks, repairs, tree, access, cold_policies, state: self }
     }
 
     /// How many chunks have how many live replicas, fewest first. Surplus replicas do not count.
@@ -238,7 +238,7 @@ impl HealthCheck<'_> {
             None => space_problem(&space, is_full, view),
         });
         problems.extend(self.full_labels(view));
-        problems.extend(quotas::low_quotas(self.whole, view));
+        problems.extend(quotas::low_quotas(self.state, view));
         problems.extend(self.late_scrubs(view));
         problems.extend(self.mixed_versions(view));
         problems.extend(self.few_racks(view));
@@ -250,7 +250,7 @@ impl HealthCheck<'_> {
     }
 
     /// The policy of the root directory, and the number of replicas that it wants.
-    fn main_policy(&self) -> (Policy, u64) {
+    fn root_policy(&self) -> (Policy, u64) {
         let policy = self.tree.policy_of(ROOT);
         let wanted = policy.replication.unwrap_or(REPLICATION_DEFAULT);
         (policy, wanted.into())
@@ -259,7 +259,7 @@ impl HealthCheck<'_> {
     /// The total and the free space for files with all their replicas; and whether no new chunk can be
     /// placed, not even with fewer.
     fn space_for_files(&self) -> (Space, bool) {
-        let (policy, wanted) = self.main_policy();
+        let (policy, wanted) = self.root_policy();
         let least = wanted.min(MIN_REPLICAS as u64);
         let space = self.stores.space_for(self.stores.replicas_for(&policy), &policy);
         (space, self.stores.space_for(least, &policy).free == 0)
@@ -267,7 +267,7 @@ impl HealthCheck<'_> {
 
     /// The shortage of servers, if there are too few for any new chunk.
     fn too_few_servers(&self) -> Option<FewServers> {
-        let (policy, wanted) = self.main_policy();
+        let (policy, wanted) = self.root_policy();
         let (needed, usable) = (wanted.min(MIN_REPLICAS as u64), self.stores.servers_for(&policy));
         (usable < needed).then(|| FewServers { needed, usable, label: policy.label.unwrap_or_default() })
     }
@@ -284,7 +284,7 @@ impl HealthCheck<'_> {
     fn low_labels(&self) -> impl Iterator<Item = (Policy, Space)> {
         let labelled =
             self.tree.policies().iter().filter(|(at, own)| own.label.is_some() && self.tree.is_live(**at));
-        let main_label = self.main_policy().0.label;
+        let main_label = self.root_policy().0.label;
         let cold =
             self.cold_policies.iter().filter(|(at, cold)| !cold.label.is_empty() && self.tree.is_live(**at));
         let cold =
@@ -327,7 +327,7 @@ impl HealthCheck<'_> {
 
     /// Chunks that are lost, that cannot be read, or that have a single live replica.
     fn chunk_problems(&self, view: &LeaderView) -> Vec<Problem> {
-        let [mut lost, mut unavailable, mut single] = <[Affected; 3]>::default();
+        let [mut lost, mut unavailable, mut single] = <[AffectedChunks; 3]>::default();
         for (of, chunks) in self.chunks.index().counts() {
             let holders = self.chunks.holders_of(of);
             let down: Vec<StoreId> =
@@ -345,7 +345,7 @@ impl HealthCheck<'_> {
             affected.ms = affected.ms.max(ms);
             affected.down.extend(down);
             affected.has_strips |= matches!(holders, Holders::Strips { .. });
-            self.name_files(of, &mut affected.files);
+            self.add_example_files(of, &mut affected.files);
         }
         let lost_store = lost.down.first().map_or(String::new(), StoreId::to_string);
         let restore = format!(
@@ -354,11 +354,11 @@ impl HealthCheck<'_> {
         let may_return = |id: &&StoreId| !self.stores.is_declared_lost(**id);
         let start = format!(
             "{}. These files cannot be read until then. If a disk is lost, `cairn admin accept-loss {}` shows what that means.",
-            capitalized(&self.steps_to_return(&unavailable.down, view)),
-            only(unavailable.down.iter().filter(may_return), "STORE")
+            capitalized(&self.restart_instructions(&unavailable.down, view)),
+            sole_id_or(unavailable.down.iter().filter(may_return), "STORE")
         );
-        let steps = self.steps_to_return(&single.down, view);
-        let or_wait = match single.down.iter().filter(may_return).copied().any(self.lacks_disk(view)) {
+        let steps = self.restart_instructions(&single.down, view);
+        let or_wait = match single.down.iter().filter(may_return).copied().any(self.has_failed_disk(view)) {
             true => " A disk that is broken need not return: the repair goes on without it.",
             false => "",
         };
@@ -383,7 +383,7 @@ impl HealthCheck<'_> {
     }
 
     /// Adds example paths of files that have chunks on this replica set.
-    fn name_files(&self, of: SetAndWant, files: &mut Vec<String>) {
+    fn add_example_files(&self, of: SetAndWant, files: &mut Vec<String>) {
         for handle in self.chunks.index().after(of, ChunkHandle::HOLE).take(PROBLEM_ITEMS_MAX) {
             if files.len() >= PROBLEM_ITEMS_MAX {
                 return;
@@ -396,7 +396,7 @@ impl HealthCheck<'_> {
     }
 
     /// Distinguishes stores that are away because of their disk from those whose chunkserver does not run.
-    fn lacks_disk(&self, view: &LeaderView) -> impl Fn(StoreId) -> bool {
+    fn has_failed_disk(&self, view: &LeaderView) -> impl Fn(StoreId) -> bool {
         let live = self.stores.iter().filter(|(id, _)| !view.down.contains_key(id));
         let serving: BTreeSet<ServerId> = live.map(|(_, store)| store.server).collect();
         // If the chunkserver still serves other stores, blame the disk: after a restart without it, the
@@ -409,22 +409,22 @@ impl HealthCheck<'_> {
 
     /// How to bring back those of these stores that can return: `start cs1, cs2`, `return the disk of s7 on cs5`, or
     /// both. Empty if none can.
-    fn steps_to_return(&self, stores: &BTreeSet<StoreId>, view: &LeaderView) -> String {
-        let lacks_disk = self.lacks_disk(view);
+    fn restart_instructions(&self, stores: &BTreeSet<StoreId>, view: &LeaderView) -> String {
+        let has_failed_disk = self.has_failed_disk(view);
         let may_return = stores.iter().copied().filter(|id| !self.stores.is_declared_lost(*id));
-        let (disks, others): (Vec<StoreId>, Vec<StoreId>) = may_return.partition(|id| lacks_disk(*id));
+        let (disks, others): (Vec<StoreId>, Vec<StoreId>) = may_return.partition(|id| has_failed_disk(*id));
         let servers = others.iter().filter_map(|id| self.stores.get(id)).map(|store| store.server);
         let (revoked, servers): (BTreeSet<ServerId>, BTreeSet<ServerId>) =
             servers.partition(|server| self.is_revoked(*server));
         let place = |id: &StoreId| {
             let server = self.stores.get(id).map_or(String::new(), |store| format!(" on {}", store.server));
-            format!("{id}{server}{}", self.place_of_store(*id))
+            format!("{id}{server}{}", self.location_of_store(*id))
         };
-        let start = (!servers.is_empty()).then(|| format!("start {}", first_of(&servers)));
+        let start = (!servers.is_empty()).then(|| format!("start {}", abbreviated_list(&servers)));
         let disk = if disks.len() == 1 { "disk" } else { "disks" };
         let replace = (!disks.is_empty())
-            .then(|| format!("return the {disk} of {}", first_of(disks.iter().map(place))));
-        let join = (!revoked.is_empty()).then(|| format!("let {} join again", first_of(&revoked)));
+            .then(|| format!("return the {disk} of {}", abbreviated_list(disks.iter().map(place))));
+        let join = (!revoked.is_empty()).then(|| format!("let {} join again", abbreviated_list(&revoked)));
         start.into_iter().chain(join).chain(replace).collect::<Vec<_>>().join(", and ")
     }
 
@@ -434,22 +434,22 @@ impl HealthCheck<'_> {
     }
 
     /// Where a store is, if it has reported that: ` (host:/data)`.
-    fn place_of_store(&self, id: StoreId) -> String {
+    fn location_of_store(&self, id: StoreId) -> String {
         self.stores.details(id).map_or(String::new(), |at| format!(" ({}:{})", at.host, at.dir))
     }
 
     /// The server for `cairn admin drain` if these stores are on a single one.
     fn only_server(&self, stores: impl Iterator<Item = StoreId>) -> String {
-        only(stores.filter_map(|id| self.stores.get(&id)).map(|store| store.server), "SERVER")
+        sole_id_or(stores.filter_map(|id| self.stores.get(&id)).map(|store| store.server), "SERVER")
     }
 
     /// A store with its server, and where it is: `s3 of cs2 (host:/data)`.
     fn name_of_store(&self, id: StoreId) -> String {
         let server = self.stores.get(&id).map_or(String::new(), |store| format!(" of {}", store.server));
-        format!("{id}{server}{}", self.place_of_store(id))
+        format!("{id}{server}{}", self.location_of_store(id))
     }
 
-    fn named(&self, stores: impl Iterator<Item = (StoreId, u64)>) -> Vec<(String, u64)> {
+    fn with_store_names(&self, stores: impl Iterator<Item = (StoreId, u64)>) -> Vec<(String, u64)> {
         stores.map(|(id, ms)| (self.name_of_store(id), ms)).collect()
     }
 
@@ -492,7 +492,7 @@ impl HealthCheck<'_> {
         };
         let mut stores: Vec<_> = view.corrupt.iter().collect();
         stores.sort_by_key(|(_, (copies, _))| Reverse(*copies));
-        let items = self.named(stores.into_iter().map(|(id, (_, ms))| (*id, *ms)));
+        let items = self.with_store_names(stores.into_iter().map(|(id, (_, ms))| (*id, *ms)));
         problem_of("CORRUPTION", severity, items, remedy)
     }
 
@@ -517,7 +517,8 @@ impl HealthCheck<'_> {
             members(*handle).contains(store) && !(is_replacing && can_be_copied(*handle))
                 || is_used_strip(*store, *handle)
         };
-        let lasting = view.still_corrupt.iter().filter(|(copy, ms)| **ms >= LASTING_MS && stays(copy));
+        let lasting =
+            view.still_corrupt.iter().filter(|(copy, ms)| **ms >= PERSISTENT_AFTER_MS && stays(copy));
         let (copies, ages): (Vec<_>, Vec<u64>) = lasting.map(|(copy, ms)| (*copy, *ms)).unzip();
         let name = |(store, handle): &(StoreId, ChunkHandle)| {
             format!("{} on {}", self.name_of_file(*handle), self.name_of_store(*store))
@@ -550,16 +551,18 @@ impl HealthCheck<'_> {
                 || self.stores.is_drained(id) && !holds_chunks(id)
         };
         let missed = view.down.iter().filter(|(id, _)| !is_expected(**id));
-        let lacks_disk = self.lacks_disk(view);
+        let has_failed_disk = self.has_failed_disk(view);
         let (failed, down): (Vec<_>, Vec<_>) =
-            missed.map(|(id, ms)| (*id, *ms)).partition(|(id, _)| lacks_disk(*id));
+            missed.map(|(id, ms)| (*id, *ms)).partition(|(id, _)| has_failed_disk(*id));
         let is_revoked =
             |id: StoreId| self.stores.get(&id).is_some_and(|store| self.is_revoked(store.server));
         let (revoked, down): (Vec<_>, Vec<_>) = down.into_iter().partition(|(id, _)| is_revoked(*id));
-        let slow =
-            view.suspected.iter().filter(|(id, ms)| **ms >= LASTING_MS && !view.down.contains_key(*id));
+        let slow = view
+            .suspected
+            .iter()
+            .filter(|(id, ms)| **ms >= PERSISTENT_AFTER_MS && !view.down.contains_key(*id));
         let slow: Vec<_> = slow.map(|(id, ms)| (*id, *ms)).collect();
-        let only_store = |stores: &[(StoreId, u64)]| only(stores.iter().map(|(id, _)| *id), "STORE");
+        let only_store = |stores: &[(StoreId, u64)]| sole_id_or(stores.iter().map(|(id, _)| *id), "STORE");
         let replace = format!(
             "Check the disk with `dmesg` and `smartctl`, and replace it. Its chunks get new replicas on other disks: after `cairn admin repair --wait`, `cairn admin forget {}` removes the store.",
             only_store(&failed)
@@ -580,10 +583,10 @@ impl HealthCheck<'_> {
             self.only_server(slow.iter().map(|(id, _)| *id))
         );
         let problems = [
-            problem_of("DISK_FAILED", Severity::Warning, self.named(failed.into_iter()), replace),
-            problem_of("STORE_DOWN", Severity::Warning, self.named(down.into_iter()), start),
-            problem_of("STORE_DOWN", Severity::Warning, self.named(revoked.into_iter()), forget),
-            problem_of("DISK_SLOW", Severity::Warning, self.named(slow.into_iter()), check),
+            problem_of("DISK_FAILED", Severity::Warning, self.with_store_names(failed.into_iter()), replace),
+            problem_of("STORE_DOWN", Severity::Warning, self.with_store_names(down.into_iter()), start),
+            problem_of("STORE_DOWN", Severity::Warning, self.with_store_names(revoked.into_iter()), forget),
+            problem_of("DISK_SLOW", Severity::Warning, self.with_store_names(slow.into_iter()), check),
         ];
         problems.into_iter().flatten()
     }
@@ -591,7 +594,7 @@ impl HealthCheck<'_> {
     fn late_scrubs(&self, view: &LeaderView) -> Option<Problem> {
         let limit = |period_ms: u64| (period_ms / 2).saturating_add(period_ms).max(SCRUB_LATE_MIN_MS);
         let late = view.scrubs.iter().filter(|(_, (ms, period_ms))| *ms >= limit(*period_ms));
-        let items = self.named(late.map(|(id, (ms, _))| (*id, *ms)));
+        let items = self.with_store_names(late.map(|(id, (ms, _))| (*id, *ms)));
         let remedy = "These stores have not checked all their data in time. Look whether the disk is overloaded, or the chunkserver is often restarted: then the check begins again.";
         problem_of("SCRUB_LATE", Severity::Warning, items, remedy)
     }
@@ -613,7 +616,7 @@ impl HealthCheck<'_> {
     }
 
     fn mixed_versions(&self, view: &LeaderView) -> Option<Problem> {
-        let ms = view.mixed_ms.filter(|ms| *ms >= MIXED_MS)?;
+        let ms = view.mixed_ms.filter(|ms| *ms >= MIXED_VERSIONS_MS)?;
         let versions = self.versions(&view.down);
         let (most, _) = versions.iter().max_by_key(|(_, stores)| stores.len())?;
         let others = versions.iter().filter(|(version, _)| *version != most);
@@ -626,7 +629,7 @@ impl HealthCheck<'_> {
     /// The racks in use, if drains or losses have left too few to put each replica in its own rack. A cluster
     /// that never had enough racks is not reported.
     fn too_few_racks(&self) -> Option<BTreeSet<&str>> {
-        let (policy, wanted) = self.main_policy();
+        let (policy, wanted) = self.root_policy();
         let label = policy.label.as_deref().unwrap_or("");
         let racks_of = |is_counted: &dyn Fn(StoreId) -> bool| -> BTreeSet<&str> {
             let counted =
@@ -646,7 +649,7 @@ impl HealthCheck<'_> {
 
     fn few_racks(&self, view: &LeaderView) -> Option<Problem> {
         let racks = self.too_few_racks()?;
-        let (_, wanted) = self.main_policy();
+        let (_, wanted) = self.root_policy();
         let count = racks.len() as u64;
         let racks = racks.into_iter().map(String::from).collect();
         let remedy = format!(
@@ -672,7 +675,7 @@ fn master_problems(view: &LeaderView) -> impl Iterator<Item = Problem> {
             Some((*id, (format!("m{id} at {}{why}", master.addr), ms)))
         };
         let (ids, items): (Vec<u64>, _) = view.masters.iter().filter_map(item).unzip();
-        (items, only(ids, "ID"))
+        (items, sole_id_or(ids, "ID"))
     };
     let (silent, silent_id) = list(|master| master.silent_ms);
     // Whether the live masters would still be a majority after one more failure.

@@ -12,16 +12,16 @@ const DIRECTORIES_MAX: usize = 4096;
 /// The directories with recent cache invalidations.
 #[derive(Clone, Debug)]
 pub(super) struct HotDirectories {
-    drops_max: u32,
+    invalidations_max: u32,
     /// The shortest and the longest time for which a directory is hot.
     shortest: Span,
     longest: Span,
-    directories: BTreeMap<FileId, Heat>,
+    directories: BTreeMap<FileId, DirectoryActivity>,
 }
 
 #[derive(Clone, Debug, Default)]
-struct Heat {
-    drops: u32,
+struct DirectoryActivity {
+    invalidations: u32,
     /// When this count began.
     since: Time,
     until: Time,
@@ -29,12 +29,12 @@ struct Heat {
     length: Span,
     /// The leases whose mounts have confirmed that the directory is hot, and the time from which their
     /// kernels, too, cache only path entries.
-    told: BTreeMap<u64, Time>,
+    paths_only_from: BTreeMap<u64, Time>,
 }
 
 impl HotDirectories {
-    pub fn new(drops_max: u32, shortest: Span, longest: Span) -> HotDirectories {
-        HotDirectories { drops_max, shortest, longest, directories: BTreeMap::new() }
+    pub fn new(invalidations_max: u32, shortest: Span, longest: Span) -> HotDirectories {
+        HotDirectories { invalidations_max, shortest, longest, directories: BTreeMap::new() }
     }
 
     pub fn is_hot(&self, directory: FileId, now: Time) -> bool {
@@ -42,16 +42,16 @@ impl HotDirectories {
     }
 
     /// Counts invalidations in a directory, and marks it as hot at the threshold.
-    pub fn add_drops(&mut self, directory: FileId, now: Time, drops: u32) {
+    pub fn count_invalidations(&mut self, directory: FileId, now: Time, invalidations: u32) {
         if self.directories.len() >= DIRECTORIES_MAX {
             self.directories.retain(|_, heat| heat.until > now);
         }
         let heat = self.directories.entry(directory).or_default();
         if now.since(heat.since) > WINDOW {
-            (heat.drops, heat.since) = (0, now);
+            (heat.invalidations, heat.since) = (0, now);
         }
-        heat.drops = heat.drops.saturating_add(drops);
-        if heat.drops >= self.drops_max && heat.until <= now {
+        heat.invalidations = heat.invalidations.saturating_add(invalidations);
+        if heat.invalidations >= self.invalidations_max && heat.until <= now {
             let is_again = heat.length > Span::default() && now.since(heat.until) < heat.length;
             heat.length = if is_again { Span(heat.length.0 * 2).min(self.longest) } else { self.shortest };
             heat.until = now + heat.length;
@@ -60,21 +60,21 @@ impl HotDirectories {
 
     /// Records that a mount caches only the path entries of a hot directory. Its kernel does so from the time
     /// `from`.
-    pub fn on_told(&mut self, directory: FileId, lease: u64, from: Time) {
+    pub fn on_confirmed(&mut self, directory: FileId, lease: u64, from: Time) {
         if let Some(heat) = self.directories.get_mut(&directory) {
-            heat.told.entry(lease).or_insert(from);
+            heat.paths_only_from.entry(lease).or_insert(from);
         }
     }
 
     /// Records that a mount may cache the whole directory again.
     pub fn on_registered(&mut self, directory: FileId, lease: u64) {
         if let Some(heat) = self.directories.get_mut(&directory) {
-            heat.told.remove(&lease);
+            heat.paths_only_from.remove(&lease);
         }
     }
 
     pub fn has_only_paths(&self, directory: FileId, lease: u64, now: Time) -> bool {
-        let from = self.directories.get(&directory).and_then(|heat| heat.told.get(&lease));
+        let from = self.directories.get(&directory).and_then(|heat| heat.paths_only_from.get(&lease));
         from.is_some_and(|from| *from <= now)
     }
 }

@@ -24,7 +24,7 @@ pub struct KnownAccess {
 
 /// The contents of a store's last heartbeat.
 #[derive(Clone, Debug)]
-struct Known {
+struct ReportedState {
     session: SessionId,
     /// The latest snapshot that the store knows.
     snapshot: u64,
@@ -41,10 +41,10 @@ pub struct Leases {
     /// When this master began to lead. All leases count as renewed then.
     began: Time,
     /// Whether this leader has examined all leases before.
-    is_examined: bool,
+    has_checked_expiry: bool,
     /// The lease and the time of each store's last heartbeat.
-    heard: BTreeMap<StoreId, (SessionId, Time)>,
-    known: BTreeMap<StoreId, Known>,
+    last_contact: BTreeMap<StoreId, (SessionId, Time)>,
+    known: BTreeMap<StoreId, ReportedState>,
 }
 
 fn with_lease(state: &Metadata) -> impl Iterator<Item = (StoreId, SessionId)> {
@@ -53,7 +53,7 @@ fn with_lease(state: &Metadata) -> impl Iterator<Item = (StoreId, SessionId)> {
 
 impl Leases {
     pub(super) fn new(began: Time) -> Leases {
-        Leases { began, is_examined: false, heard: BTreeMap::new(), known: BTreeMap::new() }
+        Leases { began, has_checked_expiry: false, last_contact: BTreeMap::new(), known: BTreeMap::new() }
     }
 
     /// How long this master has led in its term.
@@ -63,26 +63,32 @@ impl Leases {
 
     /// Clamps a time of last contact to the start of this term, because the previous leader may have had
     /// contact until then.
-    pub(super) fn not_before_election(&self, heard: Time) -> Time {
-        self.began.max(heard)
+    pub(super) fn not_before_election(&self, last_contact: Time) -> Time {
+        self.began.max(last_contact)
     }
 
     /// Records a message from a store, unless it is a late one from an earlier lease. Returns whether the
     /// store has this lease.
-    pub fn on_heard(&mut self, state: &Metadata, store: StoreId, session: SessionId, received: Time) -> bool {
+    pub fn on_store_contact(
+        &mut self,
+        state: &Metadata,
+        store: StoreId,
+        session: SessionId,
+        received: Time,
+    ) -> bool {
         let has_lease = state.store(store).is_some_and(|s| s.session() == Some(session));
         if has_lease {
             let received = self.not_before_election(received);
-            let last = self.heard.entry(store).or_insert((session, received));
+            let last = self.last_contact.entry(store).or_insert((session, received));
             *last = (session, if last.0 == session { last.1.max(received) } else { received });
         }
         has_lease
     }
 
     /// Records the snapshot, access list, fences and capabilities that a heartbeat reports.
-    pub(super) fn on_known(&mut self, heartbeat: &Heartbeat) {
+    pub(super) fn record_reported_state(&mut self, heartbeat: &Heartbeat) {
         let Heartbeat { beat, access, knows_strips, fences, .. } = heartbeat;
-        let known = Known {
+        let known = ReportedState {
             session: beat.session,
             snapshot: beat.snapshot,
             access: *access,
@@ -94,8 +100,8 @@ impl Leases {
 
     /// The time since a store's last heartbeat under this lease.
     pub fn silent_for(&self, now: Time, store: StoreId, session: SessionId) -> Span {
-        let heard = self.heard.get(&store).filter(|(of, _)| *of == session).map(|(_, at)| *at);
-        now.since(heard.unwrap_or(self.began))
+        let last_contact = self.last_contact.get(&store).filter(|(of, _)| *of == session).map(|(_, at)| *at);
+        now.since(last_contact.unwrap_or(self.began))
     }
 
     /// Whether a store can be expected to answer.
@@ -111,13 +117,13 @@ impl Leases {
     pub fn expired(&mut self, now: Time, state: &Metadata) -> Vec<(StoreId, SessionId)> {
         // A lease that appears after the first check starts now: its store has just registered, and may not
         // have the reply yet.
-        let since = if self.is_examined { now } else { self.began };
+        let since = if self.has_checked_expiry { now } else { self.began };
         for (store, session) in with_lease(state) {
-            if self.heard.get(&store).is_none_or(|(of, _)| *of != session) {
-                self.heard.insert(store, (session, since));
+            if self.last_contact.get(&store).is_none_or(|(of, _)| *of != session) {
+                self.last_contact.insert(store, (session, since));
             }
         }
-        self.is_examined = true;
+        self.has_checked_expiry = true;
         let is_over = |(store, session): &(StoreId, SessionId)| {
             self.silent_for(now, *store, *session) > Span::from_ms(SESSION_MS)
         };
@@ -134,12 +140,12 @@ impl Leases {
         left.max().unwrap_or(0)
     }
 
-    fn known(&self, store: StoreId, session: SessionId) -> Option<&Known> {
+    fn known(&self, store: StoreId, session: SessionId) -> Option<&ReportedState> {
         self.known.get(&store).filter(|known| known.session == session)
     }
 
     /// The stores with a lease that support erasure coding.
-    pub fn know_strips(&self, state: &Metadata) -> BTreeSet<StoreId> {
+    pub fn stores_supporting_strips(&self, state: &Metadata) -> BTreeSet<StoreId> {
         let knows = |(id, session): &(StoreId, SessionId)| {
             self.known(*id, *session).is_some_and(|known| known.strips)
         };
@@ -147,7 +153,7 @@ impl Leases {
     }
 
     /// The stores with a lease whose build does not trim truncated chunks. Such a build knows no fences either.
-    pub fn keep_truncated_data(&self, state: &Metadata) -> BTreeSet<StoreId> {
+    pub fn stores_keeping_truncated_data(&self, state: &Metadata) -> BTreeSet<StoreId> {
         let is_earlier = |(id, session): &(StoreId, SessionId)| {
             self.known(*id, *session).is_some_and(|known| known.fences.is_none())
         };
@@ -162,7 +168,8 @@ impl Leases {
     /// Whether every store with a lease enforces a fence. A store without one learns of it before it serves again. Stores of
     /// earlier builds never do, so nobody waits for them.
     pub fn all_enforce(&self, state: &Metadata, fence: Fence) -> bool {
-        let enforces = |known: &Known| known.fences.as_ref().is_none_or(|own| own.number >= fence.number);
+        let enforces =
+            |known: &ReportedState| known.fences.as_ref().is_none_or(|own| own.number >= fence.number);
         with_lease(state).all(|(id, session)| self.known(id, session).is_some_and(enforces))
     }
 
@@ -179,7 +186,7 @@ impl Leases {
 
     /// The stores with a lease whose access list is older than `version`. The flag marks older builds, which
     /// never get a list.
-    pub fn lack_access(&self, state: &Metadata, version: u64) -> Vec<(StoreId, bool)> {
+    pub fn stores_lacking_access_list(&self, state: &Metadata, version: u64) -> Vec<(StoreId, bool)> {
         let lacking = |(id, session)| match self.known(id, session).map(|known| known.access) {
             Some(Some(known)) if known.version >= version => None,
             Some(None) => Some((id, true)),
@@ -189,7 +196,7 @@ impl Leases {
     }
 
     /// The stores with a lease that are not known to support this format of the access list.
-    pub fn lack_form(&self, state: &Metadata, form: u16) -> Vec<StoreId> {
+    pub fn stores_lacking_access_format(&self, state: &Metadata, form: u16) -> Vec<StoreId> {
         let enforces = |id, session| {
             let access = self.known(id, session).and_then(|known| known.access);
             access.is_some_and(|known| known.form >= form)

@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 
 /// A waiting client keeps its place in the queue for this long after a reply, so that it can claim the range
 /// or retry.
-const PLACE_KEPT: Span = Span::from_ms(300);
+const WAITER_GRACE: Span = Span::from_ms(300);
 
 /// When this many files have queues, the queues without waiters are removed.
-const FILES: usize = 1024;
+const QUEUES_MAX: usize = 1024;
 
 /// A range of a file that a client wants to lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,27 +46,27 @@ pub struct LockQueues {
 struct Waiter {
     wanted: WantedRange,
     /// The number of this waiter's unanswered requests.
-    asks: usize,
+    pending_requests: usize,
     answered: Time,
 }
 
 impl Waiter {
-    fn is_there(&self, now: Time) -> bool {
-        self.asks > 0 || now.since(self.answered) < PLACE_KEPT
+    fn is_waiting(&self, now: Time) -> bool {
+        self.pending_requests > 0 || now.since(self.answered) < WAITER_GRACE
     }
 }
 
 impl LockQueues {
     /// Enqueues a client that requests a range. A retry keeps its place.
-    pub fn on_asked(&mut self, now: Time, of: Lockable, wanted: WantedRange) {
-        if self.waiting.len() >= FILES {
-            self.waiting.retain(|_, waiting| waiting.iter().any(|waiter| waiter.is_there(now)));
+    pub fn on_requested(&mut self, now: Time, of: Lockable, wanted: WantedRange) {
+        if self.waiting.len() >= QUEUES_MAX {
+            self.waiting.retain(|_, waiting| waiting.iter().any(|waiter| waiter.is_waiting(now)));
         }
         let waiting = self.waiting.entry(of).or_default();
-        waiting.retain(|waiter| waiter.is_there(now));
+        waiting.retain(|waiter| waiter.is_waiting(now));
         match waiting.iter_mut().find(|waiter| waiter.wanted == wanted) {
-            Some(waiter) => waiter.asks += 1,
-            None => waiting.push(Waiter { wanted, asks: 1, answered: now }),
+            Some(waiter) => waiter.pending_requests += 1,
+            None => waiting.push(Waiter { wanted, pending_requests: 1, answered: now }),
         }
     }
 
@@ -74,7 +74,7 @@ impl LockQueues {
     pub fn on_answered(&mut self, now: Time, of: Lockable, wanted: WantedRange) {
         let waiting = self.waiting.get_mut(&of).into_iter().flatten();
         for waiter in waiting.filter(|waiter| waiter.wanted == wanted) {
-            waiter.asks -= 1;
+            waiter.pending_requests -= 1;
             waiter.answered = now;
         }
     }
@@ -83,7 +83,9 @@ impl LockQueues {
     pub fn on_claimed(&mut self, now: Time, of: Lockable, holder: ClientId, range: LockRange) {
         let Some(waiting) = self.waiting.get_mut(&of) else { return };
         let claimed = WantedRange { holder, range, patient: true };
-        waiting.retain(|waiter| waiter.asks > 0 || waiter.wanted != claimed && waiter.is_there(now));
+        waiting.retain(|waiter| {
+            waiter.pending_requests > 0 || waiter.wanted != claimed && waiter.is_waiting(now)
+        });
         if waiting.is_empty() {
             self.waiting.remove(&of);
         }
@@ -110,7 +112,7 @@ impl LockQueues {
         !before.any(|waiter| {
             let other = waiter.wanted;
             let conflicts = other.holder != wanted.holder && other.range.conflicts(&wanted.range);
-            other.patient && conflicts && waiter.is_there(now)
+            other.patient && conflicts && waiter.is_waiting(now)
         })
     }
 }

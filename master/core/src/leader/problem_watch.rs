@@ -11,20 +11,20 @@ const REPLICAS_MISSING: &str = "REPLICAS_MISSING";
 
 /// The problems in one health report.
 #[derive(Clone, Debug, Default)]
-struct Look {
+struct ProblemSet {
     /// The note for the beginning of each problem.
     problems: BTreeMap<ProblemKey, (Severity, Note)>,
     /// The codes of which the report has not named all objects.
     incomplete: BTreeSet<String>,
 }
 
-impl Look {
-    fn of(report: &HealthReport) -> Look {
-        let mut look = Look::default();
+impl ProblemSet {
+    fn of(report: &HealthReport) -> ProblemSet {
+        let mut found = ProblemSet::default();
         for problem in &report.problems {
             let Problem { code, severity, items, count, .. } = problem;
-            let Some(predicate) = predicate_of_each(code) else {
-                look.add(*severity, code, "", &sentence(problem));
+            let Some(predicate) = item_suffix(code) else {
+                found.add(*severity, code, "", &sentence(problem));
                 continue;
             };
             for item in items {
@@ -35,11 +35,11 @@ impl Look {
                     }
                     _ => item.split(' ').next(),
                 };
-                look.add(*severity, code, object.unwrap_or(item), &format!("{item}{predicate}"));
+                found.add(*severity, code, object.unwrap_or(item), &format!("{item}{predicate}"));
             }
             if *count > items.len() as u64 {
-                look.incomplete.insert(code.clone());
-                look.add(
+                found.incomplete.insert(code.clone());
+                found.add(
                     *severity,
                     code,
                     "",
@@ -49,14 +49,14 @@ impl Look {
         }
         let lacking = report.chunks.iter().filter(|(want, live, _)| live < want).map(|(.., chunks)| chunks);
         if let lacking @ 1.. = lacking.sum() {
-            look.add(
+            found.add(
                 Severity::Warning,
                 REPLICAS_MISSING,
                 "",
                 &format!("{} too few live replicas", chunks_have(lacking)),
             );
         }
-        look
+        found
     }
 
     fn add(&mut self, severity: Severity, code: &str, object: &str, text: &str) {
@@ -70,7 +70,7 @@ impl Look {
 }
 
 /// For problems that get an event per item: the text that follows the item's name.
-fn predicate_of_each(code: &str) -> Option<&'static str> {
+fn item_suffix(code: &str) -> Option<&'static str> {
     Some(match code {
         "STORE_DOWN" => " is down",
         "DISK_FAILED" => " is out of service because of its disk",
@@ -116,7 +116,7 @@ fn sentence(Problem { code, items, count, .. }: &Problem) -> String {
 /// a quick restart of a server is no event.
 #[derive(Clone, Debug, Default)]
 pub struct ProblemWatch {
-    last: Option<Look>,
+    last: Option<ProblemSet>,
     /// The problems whose beginning is an event already.
     open: BTreeMap<ProblemKey, Severity>,
     /// The open problems that this leader has observed itself.
@@ -132,7 +132,7 @@ impl ProblemWatch {
 
     /// The events for the problems that begin or end with this report.
     pub fn on_report(&mut self, report: &HealthReport) -> Vec<Note> {
-        let (now, mut notes) = (Look::of(report), vec![]);
+        let (now, mut notes) = (ProblemSet::of(report), vec![]);
         if let Some(last) = &self.last {
             for (key, (severity, note)) in
                 now.problems.iter().filter(|(key, _)| last.problems.contains_key(*key))
@@ -145,7 +145,7 @@ impl ProblemWatch {
             // Put the problems of single servers before their cluster-wide consequences.
             notes.sort_by_key(|note| note.object.is_empty());
             for (key, _) in self.open.extract_if(.., |key, _| now.lacks(key) && last.lacks(key)) {
-                notes.push(ended(&key, self.seen.contains(&key)));
+                notes.push(end_note(&key, self.seen.contains(&key)));
             }
         }
         self.seen.extend(now.problems.keys().cloned());
@@ -157,7 +157,7 @@ impl ProblemWatch {
 
 /// The event for the end of a problem. A new leader that never saw the problem only says so, and does not
 /// claim that it is over.
-fn ended(key: &ProblemKey, was_seen: bool) -> Note {
+fn end_note(key: &ProblemKey, was_seen: bool) -> Note {
     let (code, object) = key;
     let of = if object.is_empty() { String::new() } else { format!(" for {object}") };
     let text = match (code.as_str(), was_seen) {

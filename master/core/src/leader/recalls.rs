@@ -36,7 +36,7 @@ impl<T: Ord> Recalls<T> {
 
 impl Leadership {
     /// Renews the lease of a client with lock delegations.
-    pub fn on_holder_heard(&mut self, holder: ClientId, at: Time) {
+    pub fn on_holder_contact(&mut self, holder: ClientId, at: Time) {
         let at = self.leases.not_before_election(at);
         let heard = self.holders.entry(holder).or_insert(at);
         *heard = at.max(*heard);

@@ -55,10 +55,10 @@ impl Leadership {
     /// so it must see this heartbeat and wait for the renewed lease to expire.
     pub fn renew(&mut self, state: &Metadata, received: Time, heartbeat: &Heartbeat) -> Option<Renewed> {
         let StoreHeartbeat { store, session, table, .. } = heartbeat.beat;
-        if !self.leases.on_heard(state, store, session, received) {
+        if !self.leases.on_store_contact(state, store, session, received) {
             return None;
         }
-        self.leases.on_known(heartbeat);
+        self.leases.record_reported_state(heartbeat);
         let (removals, are_all) = state.removals_for(store, REMOVALS_MAX);
         let (heard, truncated) = state.truncations_for(store, self.term, heartbeat.heard);
         let renewal = Renewal {

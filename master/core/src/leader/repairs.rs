@@ -4,7 +4,7 @@
 //! The caller goes through these steps in each round: `find`, `list`, `end_late_attempts`, and then `next` until there is
 //! nothing more to do.
 
-use super::StripNews;
+use super::StoreObservations;
 use crate::planner::{Flaw, KnownStores, Plan, Planner, Reason, RepairCursor, StoreView, Traffic};
 use crate::{Chunk, Command, Metadata, Repair, Reply};
 use common::limits::{COPIES_TO_STORE_MAX, DEAD_MS, REPAIR_ATTEMPT_MS};
@@ -20,9 +20,9 @@ const LIST_EVERY: Span = Span::from_ms(1000);
 /// Maximum number of chunks that are remembered as in need of repair. The others are found again later.
 const QUEUE_MAX: usize = 65_536;
 /// Maximum number of attempts in progress: this many per store in service, which is half of what a single
-/// store accepts, but at least `UNDER_WAY_MIN`.
-const UNDER_WAY_PER_STORE: usize = COPIES_TO_STORE_MAX / 2;
-const UNDER_WAY_MIN: usize = 64;
+/// store accepts, but at least `ATTEMPTS_LIMIT_MIN`.
+const ATTEMPTS_PER_STORE: usize = COPIES_TO_STORE_MAX / 2;
+const ATTEMPTS_LIMIT_MIN: usize = 64;
 /// Maximum number of chunks that are considered in one round, and of commands that it proposes. These
 /// limits leave time for the other background tasks.
 const CONSIDERED_MAX: usize = 1024;
@@ -31,7 +31,7 @@ const PROPOSALS_MAX: usize = 64;
 const WALKED_MAX: usize = 4096;
 /// Bounds the work of one step of the walk: chunks found times stores, since planning each chunk examines all
 /// stores.
-const WALK_EFFORT: usize = 1 << 16;
+const WALK_WORK_MAX: usize = 1 << 16;
 /// Time between two steps of the walk, unless the last one has led to moves.
 const WALK_EVERY: Span = Span::from_ms(500);
 
@@ -51,7 +51,7 @@ pub struct RepairTimes {
     pub again: Span,
     /// The shorter retry delay for a chunk that only waits for other copies: most chunks are small, and
     /// copied quickly.
-    pub again_busy: Span,
+    pub retry_when_busy: Span,
 }
 
 impl Default for RepairTimes {
@@ -62,7 +62,7 @@ impl Default for RepairTimes {
             attempt: Span::from_ms(REPAIR_ATTEMPT_MS),
             search_every: Span::from_ms(200),
             again: Span::from_ms(1000),
-            again_busy: Span::from_ms(50),
+            retry_when_busy: Span::from_ms(50),
         }
     }
 }
@@ -86,12 +86,12 @@ pub struct Repairs {
     /// The attempts in progress, and when this leader first saw them.
     began: BTreeMap<(ChunkHandle, u64), Time>,
     /// Chunks that could not be repaired, and when to consider them again.
-    later: BTreeMap<ChunkHandle, Time>,
+    retry_at: BTreeMap<ChunkHandle, Time>,
     /// The flawed chunks, for `cairn admin repair`.
-    flawed: BTreeMap<ChunkHandle, Waiting>,
+    flawed: BTreeMap<ChunkHandle, FlawedChunk>,
     /// When `flawed` was last rechecked and listed.
     listed: Option<Time>,
-    round: Round,
+    round: RoundBudget,
 }
 
 /// The planner's view of the stores, which is made when it is needed.
@@ -101,7 +101,7 @@ struct WatchedStores {
     traffic: Traffic,
     view: Option<StoreView>,
     /// The stores that would count as dead without their maintenance.
-    excused: BTreeSet<StoreId>,
+    in_maintenance: BTreeSet<StoreId>,
     /// The chunks with blocked writers. For these, the stores in maintenance do count as dead.
     awaited: BTreeSet<ChunkHandle>,
 }
@@ -117,7 +117,7 @@ impl WatchedStores {
         if !self.awaited.contains(&handle) {
             return self.planner(state).plan(handle, salt);
         }
-        let known = KnownStores { dead: &self.known.dead | &self.excused, ..self.known.clone() };
+        let known = KnownStores { dead: &self.known.dead | &self.in_maintenance, ..self.known.clone() };
         Planner::new(state, &StoreView::new(state, &known, &self.traffic)).plan(handle, salt)
     }
 }
@@ -130,20 +130,20 @@ struct Walk {
     /// When the next batch of chunks is examined.
     due: Time,
     /// The scan starts no copies before this time, since urgent repairs need the disks.
-    held_until: Time,
+    paused_until: Time,
     /// The chunks that were found and not considered yet, the most urgent last.
     found: Vec<QueuedChunk>,
 }
 
 /// The work that is left in a round.
 #[derive(Clone, Copy, Debug, Default)]
-struct Round {
+struct RoundBudget {
     /// Number of chunks that may still be considered.
-    considers: usize,
+    chunks_left: usize,
     /// Number of commands that may still be proposed.
-    proposes: usize,
+    proposals_left: usize,
     /// Maximum number of attempts in progress.
-    under_way_max: usize,
+    attempts_max: usize,
 }
 
 /// A chunk in the repair queue, ordered by the urgency of its flaw.
@@ -151,7 +151,7 @@ pub type QueuedChunk = (Flaw, ChunkHandle);
 
 /// A chunk with a flaw.
 #[derive(Clone, Debug)]
-struct Waiting {
+struct FlawedChunk {
     /// When this leader first saw the flaw.
     since: Time,
     flaw: Flaw,
@@ -171,8 +171,8 @@ pub enum NextRepair {
 }
 
 /// Maximum number of attempts in progress, with this many stores in service.
-fn under_way_max(stores: usize) -> usize {
-    (stores * UNDER_WAY_PER_STORE).max(UNDER_WAY_MIN)
+fn attempts_max(stores: usize) -> usize {
+    (stores * ATTEMPTS_PER_STORE).max(ATTEMPTS_LIMIT_MIN)
 }
 
 impl Repairs {
@@ -181,10 +181,10 @@ impl Repairs {
     /// `clock_ns` is the log's time.
     pub fn find(&mut self, now: Time, clock_ns: u64, state: &Metadata) {
         let in_service = state.all_stores().filter(|(_, store)| store.session().is_some()).count();
-        self.round = Round {
-            considers: CONSIDERED_MAX,
-            proposes: PROPOSALS_MAX,
-            under_way_max: under_way_max(in_service),
+        self.round = RoundBudget {
+            chunks_left: CONSIDERED_MAX,
+            proposals_left: PROPOSALS_MAX,
+            attempts_max: attempts_max(in_service),
         };
         let down: BTreeSet<StoreId> =
             state.all_stores().filter(|(_, s)| s.session().is_none()).map(|(id, _)| id).collect();
@@ -207,10 +207,10 @@ impl Repairs {
         self.stores.known.long_dead = down_for(self.times.strips_dead_after);
         self.stores.traffic.observe(now, state);
         self.stores.view = None;
-        self.later.retain(|_, until| now < *until);
+        self.retry_at.retain(|_, until| now < *until);
         let long_down =
             self.down_since.iter().filter(|(_, since)| now.since(**since) > self.times.dead_after);
-        self.stores.excused = long_down.map(|(id, _)| *id).filter(|id| !dead.contains(id)).collect();
+        self.stores.in_maintenance = long_down.map(|(id, _)| *id).filter(|id| !dead.contains(id)).collect();
         self.enqueue_awaited(state);
         if dead != self.stores.known.dead {
             // Restart the search, since other chunks may be more urgent now.
@@ -220,8 +220,8 @@ impl Repairs {
         if self.found_nothing.is_none_or(|at| now.since(at) >= self.times.search_every) {
             self.search(now, state);
         }
-        if self.walk.found.is_empty() && now >= self.walk.due.max(self.walk.held_until) {
-            let most = WALK_EFFORT / state.stores.len().max(WALK_EFFORT / CONSIDERED_MAX);
+        if self.walk.found.is_empty() && now >= self.walk.due.max(self.walk.paused_until) {
+            let most = WALK_WORK_MAX / state.stores.len().max(WALK_WORK_MAX / CONSIDERED_MAX);
             (self.walk.found, self.walk.at) = self.stores.planner(state).walk(self.walk.at, WALKED_MAX, most);
             self.walk.found.reverse();
             self.walk.due = now + WALK_EVERY;
@@ -231,12 +231,13 @@ impl Repairs {
     /// Queues the chunks whose writers are blocked by a store in maintenance. A maintenance avoids copies,
     /// but must not stall writes.
     fn enqueue_awaited(&mut self, state: &Metadata) {
-        let WatchedStores { excused, awaited, .. } = &mut self.stores;
-        let is_excused =
-            |chunk: &Chunk| state.chunks.holders(chunk).replicas().iter().any(|id| excused.contains(id));
-        awaited.retain(|handle| state.chunk(*handle).is_some_and(is_excused));
+        let WatchedStores { in_maintenance, awaited, .. } = &mut self.stores;
+        let is_in_maintenance = |chunk: &Chunk| {
+            state.chunks.holders(chunk).replicas().iter().any(|id| in_maintenance.contains(id))
+        };
+        awaited.retain(|handle| state.chunk(*handle).is_some_and(is_in_maintenance));
         for handle in awaited.clone() {
-            if state.repair(handle).is_none() && !self.later.contains_key(&handle) {
+            if state.repair(handle).is_none() && !self.retry_at.contains_key(&handle) {
                 self.enqueue((Flaw::Missing { live: 1 }, handle));
             }
         }
@@ -247,8 +248,8 @@ impl Repairs {
         self.found_nothing = found.is_empty().then_some(now);
         let mut is_full = false;
         for (flaw, handle) in found {
-            self.note(now, flaw, handle);
-            if state.repair(handle).is_none() && !self.later.contains_key(&handle) {
+            self.record_flaw(now, flaw, handle);
+            if state.repair(handle).is_none() && !self.retry_at.contains_key(&handle) {
                 is_full |= !self.enqueue((flaw, handle));
             }
         }
@@ -258,11 +259,11 @@ impl Repairs {
     }
 
     /// Adds a chunk to the list for administrators. Most of the list's capacity is reserved for urgent flaws.
-    fn note(&mut self, now: Time, flaw: Flaw, handle: ChunkHandle) {
+    fn record_flaw(&mut self, now: Time, flaw: Flaw, handle: ChunkHandle) {
         if let Some(waiting) = self.flawed.get_mut(&handle) {
             waiting.flaw = flaw;
         } else if self.flawed.len() < if flaw.can_wait() { FOUND_MAX } else { QUEUE_MAX } {
-            self.flawed.insert(handle, Waiting { since: now, flaw, why: "" });
+            self.flawed.insert(handle, FlawedChunk { since: now, flaw, why: "" });
         }
     }
 
@@ -272,12 +273,12 @@ impl Repairs {
     }
 
     /// Updates which stores support strips, which rebuilds are paused, and which chunks have blocked writers.
-    pub fn on_news(&mut self, news: &StripNews) {
+    pub fn on_store_observations(&mut self, observed: &StoreObservations) {
         let known = &mut self.stores.known;
-        known.able.clone_from(&news.able);
-        known.paused.clone_from(&news.paused);
-        known.damaged.clone_from(&news.damaged);
-        self.stores.awaited.clone_from(&news.awaited);
+        known.strip_capable.clone_from(&observed.strip_capable);
+        known.paused.clone_from(&observed.paused);
+        known.damaged.clone_from(&observed.damaged);
+        self.stores.awaited.clone_from(&observed.awaited);
     }
 
     /// Adds a chunk to the queue. If that is full, the chunk replaces one whose turn comes later. Returns
@@ -368,18 +369,18 @@ impl Repairs {
             // The caller may just have begun a copy, which can end before the next round.
             self.stores.traffic.observe(now, state);
         }
-        let Round { considers, proposes, under_way_max } = self.round;
-        if proposes == 0 || state.repairs.tables().repairs.len() >= under_way_max {
+        let RoundBudget { chunks_left, proposals_left, attempts_max } = self.round;
+        if proposals_left == 0 || state.repairs.tables().repairs.len() >= attempts_max {
             return NextRepair::Nothing;
         }
-        let urgent = if considers > 0 { self.queue.pop_first() } else { None };
+        let urgent = if chunks_left > 0 { self.queue.pop_first() } else { None };
         // A quarter of the concurrent attempts is reserved for urgent flaws.
-        let has_room =
-            now >= self.walk.held_until && state.repairs.tables().repairs.len() < under_way_max / 4 * 3;
-        let Some((_, handle)) = urgent.or_else(|| self.walk.found.pop_if(|_| has_room)) else {
+        let has_capacity =
+            now >= self.walk.paused_until && state.repairs.tables().repairs.len() < attempts_max / 4 * 3;
+        let Some((_, handle)) = urgent.or_else(|| self.walk.found.pop_if(|_| has_capacity)) else {
             return NextRepair::Nothing;
         };
-        self.round.considers = considers.saturating_sub(1);
+        self.round.chunks_left = chunks_left.saturating_sub(1);
         let (flaw, command) = match self.stores.plan(state, handle, salt) {
             Plan::Fine => {
                 self.flawed.remove(&handle);
@@ -391,24 +392,24 @@ impl Repairs {
         if !matches!(command, Err(reason) if reason != Reason::Busy) {
             match flaw.can_wait() || urgent.is_none() {
                 true => self.walk.due = now,
-                false => self.walk.held_until = now + self.times.again,
+                false => self.walk.paused_until = now + self.times.again,
             }
         }
         match command {
             Ok(command) => {
-                self.round.proposes -= 1;
-                self.note(now, flaw, handle);
+                self.round.proposals_left -= 1;
+                self.record_flaw(now, flaw, handle);
                 return NextRepair::Propose((flaw, handle), command);
             }
             Err(reason) if urgent.is_some() => {
-                let pause = if reason.is_brief() { self.times.again_busy } else { self.times.again };
-                self.wait(handle, now + pause, reason.text());
+                let pause = if reason.is_transient() { self.times.retry_when_busy } else { self.times.again };
+                self.postpone(handle, now + pause, reason.text());
             }
-            Err(reason) if flaw == Flaw::WrongLabel && !reason.is_brief() => {
-                self.note(now, flaw, handle);
-                self.wait(handle, now, reason.text());
+            Err(reason) if flaw == Flaw::WrongLabel && !reason.is_transient() => {
+                self.record_flaw(now, flaw, handle);
+                self.postpone(handle, now, reason.text());
             }
-            Err(Reason::Begun | Reason::Busy) => {}
+            Err(Reason::InProgress | Reason::Busy) => {}
             Err(_) if flaw >= Flaw::Crowded && flaw != Flaw::Unreadable => _ = self.flawed.remove(&handle),
             // The search finds this urgent flaw, too, and records its reason then.
             Err(_) => {}
@@ -421,7 +422,7 @@ impl Repairs {
         self.stores.view = None;
         match reply {
             Reply::Store(StoreReply::Refused { refusal, .. }) => {
-                self.wait(chunk.1, now + self.times.again, refusal.code.text());
+                self.postpone(chunk.1, now + self.times.again, refusal.code.text());
             }
             // Dead replicas have left the chunk. It gets a new one at once: the search may come back to it only after
             // millions of others.
@@ -435,8 +436,8 @@ impl Repairs {
     }
 
     /// Postpones a chunk's repair, and records the reason.
-    fn wait(&mut self, handle: ChunkHandle, until: Time, why: &'static str) {
-        self.later.insert(handle, until);
+    fn postpone(&mut self, handle: ChunkHandle, until: Time, why: &'static str) {
+        self.retry_at.insert(handle, until);
         if let Some(waiting) = self.flawed.get_mut(&handle) {
             waiting.why = why;
         }

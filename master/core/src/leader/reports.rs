@@ -47,9 +47,9 @@ const AWAITED_MAX: usize = 64;
 
 /// The chunks whose writers wait, because a replica is down and too few others are live.
 #[derive(Clone, Debug, Default)]
-pub(super) struct AwaitedChunks(BTreeSet<ChunkHandle>);
+pub(super) struct BlockedChunks(BTreeSet<ChunkHandle>);
 
-impl AwaitedChunks {
+impl BlockedChunks {
     fn add(&mut self, handle: ChunkHandle) {
         if self.0.len() < AWAITED_MAX {
             self.0.insert(handle);
@@ -101,7 +101,7 @@ impl Leadership {
         handle: ChunkHandle,
         epoch: Epoch,
     ) -> Answer<Decision> {
-        let config = state.not_lost(handle)?;
+        let config = state.config_unless_lost(handle)?;
         let is_gone = self.leases.liveness(now, state, config.primary) == StoreLiveness::Unreachable;
         if config.epoch != epoch || !is_gone {
             return Ok(Decision::Answer(StoreReply::Config(config)));

@@ -21,7 +21,7 @@ pub struct Stops {
 }
 
 /// The phrase that lists these servers as unavailable.
-fn are_away(servers: impl Iterator<Item = impl Display>) -> String {
+fn describe_unavailable(servers: impl Iterator<Item = impl Display>) -> String {
     let names: Vec<String> = servers.take(NAMED_MAX).map(|server| server.to_string()).collect();
     format!(
         "{} {} down, catching up or in maintenance",
@@ -37,7 +37,7 @@ impl Stops {
     }
 
     /// The masters and chunkservers in maintenance, and the milliseconds that are left of it.
-    fn announced(&self) -> impl Iterator<Item = (Principal, u64)> {
+    fn in_maintenance(&self) -> impl Iterator<Item = (Principal, u64)> {
         let stores = &self.state.stores;
         let masters =
             stores.maintained_masters(self.now_ns).filter(|(id, _)| self.masters.all.contains_key(id));
@@ -47,12 +47,12 @@ impl Stops {
     }
 
     fn left_ms(&self, who: Principal) -> u64 {
-        self.announced().find(|(other, _)| *other == who).map_or(0, |(_, ms)| ms)
+        self.in_maintenance().find(|(other, _)| *other == who).map_or(0, |(_, ms)| ms)
     }
 
     /// The verdicts on all servers that are in maintenance.
     pub fn all(&self) -> Answer<Vec<StopVerdict>> {
-        self.announced().map(|(who, _)| self.verdict(who)).collect()
+        self.in_maintenance().map(|(who, _)| self.verdict(who)).collect()
     }
 
     /// Whether the cluster can spare this server now.
@@ -63,13 +63,13 @@ impl Stops {
         let (left_ms, cost, why) = (self.left_ms(who), StopCost::Nothing, String::new());
         let free = StopVerdict { who, is_up: false, left_ms, chunks: 0, at_risk: 0, cost, why };
         match who {
-            Principal::Master(id) => self.on_master(id, free),
-            Principal::Server(id) => self.on_chunkserver(id, free),
+            Principal::Master(id) => self.master_verdict(id, free),
+            Principal::Server(id) => self.chunkserver_verdict(id, free),
             Principal::Client(_) => Err(Refusal::new(Code::BadArgument, format!("{who} is no server"))),
         }
     }
 
-    fn on_master(&self, id: u64, free: StopVerdict) -> Answer<StopVerdict> {
+    fn master_verdict(&self, id: u64, free: StopVerdict) -> Answer<StopVerdict> {
         let master = self.masters.get(id).map_err(|why| Refusal::new(Code::BadArgument, why))?;
         let voters = || self.masters.all.iter().filter(|(_, master)| master.votes);
         let away: Vec<Principal> = voters()
@@ -83,18 +83,22 @@ impl Stops {
             _ if !master.votes || all - 1 - away.len() > all / 2 => (StopCost::Nothing, String::new()),
             [] => (StopCost::Unavoidable, format!("without it, the {all} voting masters have no majority")),
             away => {
-                let why = format!("the masters would have no majority, since {}", are_away(away.iter()));
+                let why = format!(
+                    "the masters would have no majority, since {}",
+                    describe_unavailable(away.iter())
+                );
                 (StopCost::Avoidable, why)
             }
         };
         Ok(StopVerdict { is_up: master.has_caught_up(), cost, why, ..free })
     }
 
-    fn on_chunkserver(&self, server: ServerId, free: StopVerdict) -> Answer<StopVerdict> {
+    fn chunkserver_verdict(&self, server: ServerId, free: StopVerdict) -> Answer<StopVerdict> {
         let Stops { state, live, now_ns, .. } = self;
         require(state.stores.has_stores(server), Code::NoSuchStore, server)?;
         let is_reliable = |id| live.contains(&id) && !state.stores.is_maintained(id, *now_ns);
-        let absence = Planner::new(state, &StoreView::of(state, live.clone())).without(server, is_reliable);
+        let absence =
+            Planner::new(state, &StoreView::of(state, live.clone())).impact_of_stopping(server, is_reliable);
         let (chunks, at_risk) = (absence.chunks, absence.at_risk);
         let is_up = state.all_stores().any(|(_, store)| store.server == server && store.session().is_some());
         let lack = match at_risk {
@@ -102,7 +106,7 @@ impl Stops {
             _ => format!("{at_risk} of its {chunks} chunks would have too few live replicas"),
         };
         let (cost, why) = if !absence.awaited.is_empty() {
-            (StopCost::Avoidable, format!("{lack}, since {}", are_away(absence.awaited.iter())))
+            (StopCost::Avoidable, format!("{lack}, since {}", describe_unavailable(absence.awaited.iter())))
         } else if absence.is_avoidable {
             (StopCost::Avoidable, format!("{lack} until their repair, which `cairn admin repair` shows"))
         } else if at_risk > 0 {

@@ -1,7 +1,7 @@
 //! Requests of stores about coded chunks. The leader decides them, since only it knows which stores support erasure coding.
 
 use super::Leadership;
-use crate::planner::forms::{Fill, Lack};
+use crate::planner::forms::{FillLimit, Shortage};
 use crate::planner::{Planner, StoreView};
 use crate::strips::jobs;
 use crate::{Answer, Command, Decision, Job, JobPlan, Metadata, require};
@@ -17,13 +17,13 @@ const FAILURES_MAX: usize = 4096;
 const REBUILD_PAUSE: Span = Span::from_ms(10_000);
 
 /// How long the leader remembers that a job found too many damaged strips. Longer than `REBUILD_PAUSE`.
-const DAMAGE_KNOWN: Span = Span::from_ms(60_000);
+const DAMAGE_REMEMBERED_FOR: Span = Span::from_ms(60_000);
 
 /// The coding jobs that stores have reported as failed.
 #[derive(Clone, Debug, Default)]
 pub(super) struct FailedJobs {
     /// The failures since the last round of conversions.
-    news: Vec<(ChunkHandle, JobFailure)>,
+    recent: Vec<(ChunkHandle, JobFailure)>,
     /// The chunks whose strips are not rebuilt, and until when.
     paused: BTreeMap<ChunkHandle, Time>,
     /// The chunks with too many damaged strips, and until when that is remembered.
@@ -32,23 +32,23 @@ pub(super) struct FailedJobs {
 
 impl FailedJobs {
     fn add(&mut self, now: Time, handle: ChunkHandle, why: JobFailure) {
-        if self.news.len() < FAILURES_MAX {
-            self.news.push((handle, why));
+        if self.recent.len() < FAILURES_MAX {
+            self.recent.push((handle, why));
         }
         if matches!(why, JobFailure::Damaged | JobFailure::BadData | JobFailure::NoSpace) {
             self.paused.insert(handle, now + REBUILD_PAUSE);
         }
         if why == JobFailure::Damaged {
-            self.damaged.insert(handle, now + DAMAGE_KNOWN);
+            self.damaged.insert(handle, now + DAMAGE_REMEMBERED_FOR);
         }
     }
 }
 
 /// The stores' recent reports, as input to a round of repairs and conversions.
 #[derive(Clone, Debug, Default)]
-pub struct StripNews {
+pub struct StoreObservations {
     /// The stores with a lease that support erasure coding.
-    pub able: BTreeSet<StoreId>,
+    pub strip_capable: BTreeSet<StoreId>,
     /// The stores with a lease whose build keeps truncated data, and would include it in strips.
     pub untrimmed: BTreeSet<StoreId>,
     /// The jobs that have failed since the last round.
@@ -63,14 +63,14 @@ pub struct StripNews {
 
 impl Leadership {
     /// Collects the stores' reports since the last call.
-    pub fn strip_news(&mut self, now: Time, state: &Metadata) -> StripNews {
-        let FailedJobs { news, paused, damaged } = &mut self.failed_jobs;
+    pub fn take_store_observations(&mut self, now: Time, state: &Metadata) -> StoreObservations {
+        let FailedJobs { recent, paused, damaged } = &mut self.failed_jobs;
         paused.retain(|_, until| now < *until);
         damaged.retain(|_, until| now < *until);
-        StripNews {
-            able: self.leases.know_strips(state),
-            untrimmed: self.leases.keep_truncated_data(state),
-            failures: std::mem::take(news),
+        StoreObservations {
+            strip_capable: self.leases.stores_supporting_strips(state),
+            untrimmed: self.leases.stores_keeping_truncated_data(state),
+            failures: std::mem::take(recent),
             paused: paused.keys().copied().collect(),
             damaged: damaged.keys().copied().collect(),
             awaited: self.awaited.take(),
@@ -123,16 +123,17 @@ impl Leadership {
         }
         require(state.part_of(handle).is_some(), Code::NoSuchChunk, handle)?;
         require(state.chunks.holders(chunk).live(|id| state.stores.is_up(id)) > 0, Code::Frozen, handle)?;
-        let among = |able| {
-            Planner::new(state, &StoreView::of(state, able)).stores_for_replicas(handle, Fill::Ordinary)
+        let among = |strip_capable| {
+            Planner::new(state, &StoreView::of(state, strip_capable))
+                .stores_for_replicas(handle, FillLimit::Ordinary)
         };
-        let Ok(stores) = among(self.leases.know_strips(state)) else {
+        let Ok(stores) = among(self.leases.stores_supporting_strips(state)) else {
             // A new leader may not know yet which stores support strips. If others would do, let the caller
             // retry.
             let all = state.all_stores().map(|(id, _)| id).collect();
             let code = match among(all) {
-                Ok(_) | Err(Lack::Turn) => Code::Busy,
-                Err(Lack::Servers | Lack::Racks) => Code::DiskFull,
+                Ok(_) | Err(Shortage::Busy) => Code::Busy,
+                Err(Shortage::Servers | Shortage::Racks) => Code::DiskFull,
             };
             return Err(Refusal::new(
                 code,
@@ -159,12 +160,12 @@ impl Leadership {
         require(state.chunks.copies(handle).contains(&(store, strip)), Code::StaleEpoch, strip)?;
         let waits = state.jobs.contains_key(&handle) || self.failed_jobs.paused.contains_key(&handle);
         // This rebuild would fail again, and delay the repair that gives the chunk replicas (`planner/steps.rs`).
-        let is_given_up = |id: &StoreId| state.is_declared_lost(*id) || state.stores.is_drained(*id);
-        let is_in_vain = self.failed_jobs.damaged.contains_key(&handle)
-            && state.chunks.copies(handle).iter().any(|(id, _)| is_given_up(id));
-        require(!waits && !is_in_vain && state.stores.is_up(store), Code::Busy, strip)?;
+        let is_leaving = |id: &StoreId| state.is_declared_lost(*id) || state.stores.is_drained(*id);
+        let is_futile = self.failed_jobs.damaged.contains_key(&handle)
+            && state.chunks.copies(handle).iter().any(|(id, _)| is_leaving(id));
+        require(!waits && !is_futile && state.stores.is_up(store), Code::Busy, strip)?;
         let position = strip.position().expect("it is a strip");
-        let stores = StoreView::of(state, self.leases.know_strips(state));
+        let stores = StoreView::of(state, self.leases.stores_supporting_strips(state));
         let store = Planner::new(state, &stores).store_for_damaged_strip(handle, position);
         let plan = JobPlan::Rebuild {
             position: position as u8,

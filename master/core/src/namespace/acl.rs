@@ -8,9 +8,9 @@ use common::wire::client_master::ACL_XATTRS;
 use common::{Code, Feature, FileId, Refusal};
 
 /// The extended attribute with the access control list of an inode itself.
-const ACCESS: &[u8] = ACL_XATTRS[0];
+const ACCESS_XATTR: &[u8] = ACL_XATTRS[0];
 /// The extended attribute with a directory's default ACL, which new inodes inherit.
-const DEFAULT: &[u8] = ACL_XATTRS[1];
+const DEFAULT_XATTR: &[u8] = ACL_XATTRS[1];
 /// Bits for the ACLs that an inode has, as encoded in `Attr::device`.
 pub(crate) fn flags(extra: Option<&Extra>) -> u32 {
     let has = |name: &[u8]| extra.is_some_and(|extra| extra.xattrs.iter().any(|(known, _)| known == name));
@@ -20,13 +20,13 @@ pub(crate) fn flags(extra: Option<&Extra>) -> u32 {
 impl Metadata {
     /// Validates an extended attribute that is an ACL, and updates the permission bits from an access ACL.
     /// Returns whether the attribute needs to be stored.
-    pub(crate) fn on_xattr(&mut self, id: FileId, name: &[u8], value: &[u8]) -> Answer<bool> {
+    pub(crate) fn apply_acl_xattr(&mut self, id: FileId, name: &[u8], value: &[u8]) -> Answer<bool> {
         if !self.rules.has(Feature::Acls) || !ACL_XATTRS.contains(&name) {
             return Ok(true);
         }
         let acl = Acl::parse(value)
             .ok_or_else(|| Refusal::new(Code::BadArgument, "it is no access control list"))?;
-        if name == DEFAULT {
+        if name == DEFAULT_XATTR {
             return Ok(true);
         }
         let mode = acl.mode();
@@ -35,12 +35,12 @@ impl Metadata {
     }
 
     /// Updates an inode's ACL after its permission bits have changed.
-    pub(crate) fn on_mode(&mut self, id: FileId) {
+    pub(crate) fn sync_acl_with_mode(&mut self, id: FileId) {
         if self.rules.has(Feature::Acls)
-            && let Some(mut acl) = self.acl(id, ACCESS)
+            && let Some(mut acl) = self.acl(id, ACCESS_XATTR)
         {
             acl.set_mode(self.tree.inodes()[&id].mode());
-            self.put_acl(id, ACCESS, acl);
+            self.put_acl(id, ACCESS_XATTR, acl);
         }
     }
 
@@ -49,17 +49,17 @@ impl Metadata {
         if !self.rules.has(Feature::Acls) {
             return;
         }
-        let Some(default) = self.acl(parent, DEFAULT) else { return };
+        let Some(default) = self.acl(parent, DEFAULT_XATTR) else { return };
         let mut own = default.clone();
         let before = self.tree.inodes()[&id].mode();
         let mode = before & (own.mode() | !0o777);
         own.set_mode(mode);
         self.tree.change(id, |inode| inode.set_mode(mode));
         if own.names_others() {
-            self.put_acl(id, ACCESS, own);
+            self.put_acl(id, ACCESS_XATTR, own);
         }
         if self.tree.is_directory(id) {
-            self.put_acl(id, DEFAULT, default);
+            self.put_acl(id, DEFAULT_XATTR, default);
         }
     }
 

@@ -1,6 +1,6 @@
 //! Changes of attributes: times, extended attributes and policies.
 
-use crate::namespace::quota::admission::Demand;
+use crate::namespace::quota::admission::QuotaDemand;
 use crate::tree::{refuse, require_at};
 use crate::{Answer, Metadata};
 use common::limits::{NAME_BYTES_MAX, XATTR_BYTES_MAX};
@@ -28,7 +28,7 @@ impl Metadata {
             inode.on_change(now);
         });
         if mode.is_some() {
-            self.on_mode(id);
+            self.sync_acl_with_mode(id);
         }
         self.tree.set_times(id, atime, mtime, now);
     }
@@ -57,9 +57,9 @@ impl Metadata {
         let taken = value.map_or(0, |value| name.len() + value.len());
         require_at(taken <= freed || bytes - freed + taken <= XATTR_BYTES_MAX, Code::AttributesTooBig, name)?;
         let [minus, plus] = [freed, taken].map(|bytes| self.attribute_cost(bytes as u64));
-        self.may_change(id, Demand { adds_attributes: true, ..Demand::new(minus, plus) })?;
+        self.may_change(id, QuotaDemand { adds_attributes: true, ..QuotaDemand::new(minus, plus) })?;
         let value = match value {
-            Some(value) if !self.on_xattr(id, name, value)? => None,
+            Some(value) if !self.apply_acl_xattr(id, name, value)? => None,
             value => value,
         };
         self.tree.change_extra(id, |extra| extra.set_xattr(name, value));

@@ -14,7 +14,7 @@ use common::wire::client_master::MasterReply;
 use common::{ChunkHandle, Code, Epoch, Feature, FileId, Refusal, StoreId};
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Cloning {
+pub(crate) struct PendingClone {
     /// The source chunk and its epoch. The clone fails in a later epoch, which has other replicas or another
     /// primary.
     of: ChunkHandle,
@@ -42,7 +42,7 @@ impl Metadata {
         let chunk = self.chunks.find(of)?;
         let (epoch, primary, members) =
             (chunk.epoch, chunk.primary, self.chunks.holders(chunk).replicas().to_vec());
-        self.takes_clone(file, at, chunk.length)?;
+        self.check_clone_target(file, at, chunk.length)?;
         let policy = &self.file_policies[&self.tree.inodes()[&file].policy];
         let label = policy.label.as_deref().unwrap_or("");
         let suits = |id: &StoreId| self.stores.contains_key(id) && self.stores.is_in_label(*id, label);
@@ -53,7 +53,7 @@ impl Metadata {
         require(self.clones.len() < CLONES_MAX && are_up, Code::Busy, of)?;
         let to = self.chunks.take_handle();
         let (snapshot, begun_ns) = (self.last_snapshot(), self.clock_ns);
-        self.clones.insert(to, Cloning { of, epoch, file, at, snapshot, begun_ns });
+        self.clones.insert(to, PendingClone { of, epoch, file, at, snapshot, begun_ns });
         let to = self.fork_at(to, primary, members);
         Ok(MasterReply::Clone { of: self.config(of)?, to })
     }
@@ -66,14 +66,14 @@ impl Metadata {
             self.snapshots.discard_fork(to, &mut self.removals);
             return Ok(MasterReply::Done);
         };
-        if let Err(refusal) = self.is_made(&clone, length) {
+        if let Err(refusal) = self.check_finished_clone(&clone, length) {
             self.snapshots.discard_fork(to, &mut self.removals);
             return Err(refusal);
         }
         self.snapshots.take_forking_at(to);
-        let Cloning { of, file, .. } = clone;
+        let PendingClone { of, file, .. } = clone;
         let (of, epoch) = (self.chunks[&of].clone(), Epoch::first(self.generation));
-        self.drop_empty_end(file);
+        self.remove_empty_last_chunk(file);
         self.chunks.put(to, crate::Chunk { epoch, file, length: 0, sealed: false, ..of });
         self.push_part(file, to, 0);
         self.set_length(to, length, true);
@@ -83,7 +83,7 @@ impl Metadata {
     }
 
     /// Removes the last chunk of a file if it was sealed while it was empty.
-    fn drop_empty_end(&mut self, file: FileId) {
+    fn remove_empty_last_chunk(&mut self, file: FileId) {
         let parts = self.tree.file(file).expect("`takes_clone` found the file").parts();
         let count = parts.len();
         let Some(empty) = parts.last().filter(|p| p.length == 0).map(|p| p.handle) else { return };
@@ -94,19 +94,19 @@ impl Metadata {
     }
 
     /// Checks that the fork of a clone may be added to its file.
-    fn is_made(&self, clone: &Cloning, length: u64) -> Answer<()> {
-        let Cloning { of, epoch, file, at, snapshot, .. } = clone;
+    fn check_finished_clone(&self, clone: &PendingClone, length: u64) -> Answer<()> {
+        let PendingClone { of, epoch, file, at, snapshot, .. } = clone;
         let has_same_epoch = self.chunks.get(of).is_some_and(|chunk| chunk.epoch == *epoch);
         require(has_same_epoch && *snapshot == self.last_snapshot(), Code::StaleEpoch, of)?;
         require(length != 0 && length <= CHUNK_BYTES_MAX, Code::BadArgument, "a chunk has 1 byte to 64 MiB")?;
         let is_truncated = self.chunks[of].sealed && self.chunks[of].length < length;
         let is_refused = is_truncated && self.rules.has(Feature::TruncationEndsClone);
         require(!is_refused, Code::BeyondEnd, format_args!("{of} was truncated"))?;
-        self.takes_clone(*file, *at, length)
+        self.check_clone_target(*file, *at, length)
     }
 
     /// Checks that a file ends at `at` with a sealed chunk or a hole, and may grow by `length`.
-    fn takes_clone(&self, file: FileId, at: u64, length: u64) -> Answer<()> {
+    fn check_clone_target(&self, file: FileId, at: u64, length: u64) -> Answer<()> {
         let body = self.tree.file(file).ok_or(Code::NoSuchFileId)?;
         if self.tree.inodes()[&file].open || body.length() != at || length > i64::MAX as u64 - at {
             let about = format!("the file has {} bytes, not {at}", body.length());

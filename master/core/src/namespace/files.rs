@@ -1,8 +1,8 @@
 //! Files: how they are created, and get their chunks and length.
 
 use super::permissions;
-use crate::chunks::placement::{PlacementHint, Room};
-use crate::namespace::quota::admission::Demand;
+use crate::chunks::placement::{PlacementHint, UsableSpace};
+use crate::namespace::quota::admission::QuotaDemand;
 use crate::namespace::quota::credit::Destination;
 use crate::namespace::unnamed::UnnamedReason;
 use crate::tree::inode::{Body, FilePart, Inode};
@@ -50,7 +50,7 @@ impl Metadata {
             }
         };
         self.first_chunk(id, chunk)?;
-        self.opened(id)
+        self.attr_and_last_chunk(id)
     }
 
     /// Creates the unnamed file for a put to `path`. A writer that announces a length, even 0, must keep the
@@ -69,7 +69,7 @@ impl Metadata {
         self.unnamed.put(id, self.clock_ns, announced.map_or(UnnamedReason::Upload, |_| UnnamedReason::Put));
         self.charge_put(id, destination, announced.unwrap_or(0));
         self.on_writer_seen(id);
-        self.opened(id)
+        self.attr_and_last_chunk(id)
     }
 
     /// Creates a file with the policy of a directory, for a name that is not known yet.
@@ -77,7 +77,7 @@ impl Metadata {
         let policy = self.tree.policy_at(like)?;
         let id = self.new_file_with_chunk(Inode::file(0o600, now, 0), policy, Some(hint))?;
         self.unnamed.put(id, self.clock_ns, UnnamedReason::Upload);
-        self.opened(id)
+        self.attr_and_last_chunk(id)
     }
 
     /// Creates an unnamed file, and its first chunk if requested. If the chunk is refused, the file and any
@@ -107,8 +107,8 @@ impl Metadata {
         if !file.parts().is_empty() {
             return Ok(());
         }
-        let demand = Demand::new(Totals::NOTHING, Totals::CHUNK);
-        let handle = self.next_chunk_of(id, demand, chunk, Room::Ordinary)?;
+        let demand = QuotaDemand::new(Totals::NOTHING, Totals::CHUNK);
+        let handle = self.next_chunk_of(id, demand, chunk, UsableSpace::Ordinary)?;
         self.push_part(id, handle, 0);
         Ok(())
     }
@@ -117,9 +117,9 @@ impl Metadata {
     pub(super) fn next_chunk_of(
         &mut self,
         id: FileId,
-        demand: Demand,
+        demand: QuotaDemand,
         hint: PlacementHint,
-        room: Room,
+        room: UsableSpace,
     ) -> Answer<ChunkHandle> {
         let policy = self.file_policies[&self.tree.inodes()[&id].policy].clone();
         self.may_change(id, demand)?;
@@ -127,16 +127,16 @@ impl Metadata {
     }
 
     pub(crate) fn push_part(&mut self, id: FileId, handle: ChunkHandle, length: u64) {
-        self.drop_description_of_put(id);
+        self.clear_object_metadata_if_tagged(id);
         self.tree.change_file(id, |inode| inode.push(handle, length));
     }
 
     /// Checks that a file may grow by `more`.
     pub(crate) fn may_grow(&self, id: FileId, more: Totals) -> Answer<()> {
-        self.may_change(id, Demand::new(Totals::NOTHING, more))
+        self.may_change(id, QuotaDemand::new(Totals::NOTHING, more))
     }
 
-    fn opened(&self, id: FileId) -> Answer<MasterReply> {
+    fn attr_and_last_chunk(&self, id: FileId) -> Answer<MasterReply> {
         let last = self.tree.file(id).and_then(|file| file.parts().len().checked_sub(1));
         let chunk = last.map(|index| self.chunk_info(id, index)).transpose()?;
         Ok(MasterReply::AttrAndChunk { attr: self.attr(id), chunk })
@@ -185,7 +185,7 @@ impl Metadata {
                 false => self.replace_entry(parent, &name, now),
             }
         }
-        self.end_namelessness(file);
+        self.forget_unnamed(file);
         for (dir, name) in names {
             self.tree.link(dir, name, file, now);
         }
@@ -229,7 +229,7 @@ impl Metadata {
         });
         if let Some(xattrs) = self.tree.extras().get(&old).map(|extra| extra.xattrs.clone()) {
             self.tree.change_extra(file, |extra| extra.xattrs = xattrs);
-            self.drop_description(file);
+            self.clear_object_metadata(file);
         }
     }
 
@@ -263,7 +263,7 @@ impl Metadata {
                 _ => require_sealed(chunk.sealed)?,
             }
         }
-        let handle = self.next_chunk_of(id, Demand::new(minus, plus), hint, Room::Ordinary)?;
+        let handle = self.next_chunk_of(id, QuotaDemand::new(minus, plus), hint, UsableSpace::Ordinary)?;
         if let Some((last, length)) = declared {
             self.set_length(last, length, true);
         }
@@ -272,7 +272,7 @@ impl Metadata {
         Ok(MasterReply::Chunk(self.chunk_info(id, count)?))
     }
 
-    pub(crate) fn written(&mut self, report: &WriteReport, by: Option<ClientId>, now: i64) {
+    pub(crate) fn apply_write_report(&mut self, report: &WriteReport, by: Option<ClientId>, now: i64) {
         let Some(inode) =
             self.tree.inodes().get(&report.file).filter(|_| self.tree.file(report.file).is_some())
         else {
@@ -286,7 +286,7 @@ impl Metadata {
             let _ = self.grow(handle, length);
         }
         if let Some(at_ns) = report.mtime_ns {
-            self.drop_description_of_put(report.file);
+            self.clear_object_metadata_if_tagged(report.file);
             let (mtime_ns, later) = self.after_write(mtime_ns, ctime_ns, at_ns);
             let was_marked = self.overwriting.on_report(report.file, by, mtime_ns);
             self.tree.touch(report.file, mtime_ns, later.max(ctime_ns.saturating_add(was_marked.into())));
@@ -379,7 +379,7 @@ impl Metadata {
         self.tree.touch(id, now, now);
         // A writer aborts a put by emptying its file.
         self.ledger.forget_put(id);
-        self.drop_description(id);
+        self.clear_object_metadata(id);
         for handle in lost.into_iter().filter(|handle| *handle != ChunkHandle::HOLE) {
             self.record_truncation(handle);
             self.release_chunk(handle);
@@ -421,13 +421,13 @@ impl Metadata {
         let length = file.length();
         let last = last.filter(|handle| *handle != ChunkHandle::HOLE);
         require_sealed(last.is_none_or(|handle| self.chunks[&handle].sealed || !self.is_needed(handle)))?;
-        let demand = Demand::new(Totals::of_bytes(length), Totals::CHUNK);
+        let demand = QuotaDemand::new(Totals::of_bytes(length), Totals::CHUNK);
         // Replacing a file's contents frees at least one chunk, so the new chunk may use the stores' reserve.
         let may_use_reserve = self.rules.has(Feature::EmptyUsesReserve)
             && has.iter().any(|handle| *handle != ChunkHandle::HOLE);
-        let add = |chunk| match self.next_chunk_of(id, demand, chunk, Room::Ordinary) {
+        let add = |chunk| match self.next_chunk_of(id, demand, chunk, UsableSpace::Ordinary) {
             Err(refusal) if refusal.code == Code::NoServers && may_use_reserve => {
-                self.next_chunk_of(id, demand, chunk, Room::Reserve)
+                self.next_chunk_of(id, demand, chunk, UsableSpace::Reserve)
             }
             added => added,
         };
@@ -439,6 +439,6 @@ impl Metadata {
             inode.push(handle, 0);
         }
         self.put_shortened(id, inode, has, now);
-        self.opened(id)
+        self.attr_and_last_chunk(id)
     }
 }

@@ -3,8 +3,8 @@
 //! replicas would have to free it as of the same moment, which needs an operation of its own in the data
 //! path. With smaller chunks, punching frees more.
 
-use crate::chunks::placement::{PlacementHint, Room};
-use crate::namespace::quota::admission::Demand;
+use crate::chunks::placement::{PlacementHint, UsableSpace};
+use crate::namespace::quota::admission::QuotaDemand;
 use crate::tree::inode::FilePart;
 use crate::tree::totals::Totals;
 use crate::{Answer, Metadata, require};
@@ -49,11 +49,11 @@ impl Metadata {
         let whole = policy.chunk_bytes.unwrap_or(CHUNK_BYTES_MAX);
         let from = (offset / whole * whole).max(start);
         let to = (offset / whole * whole + whole).min(start + hole.length);
-        let handle = self.new_chunk(id, &policy, hint, Room::Ordinary)?;
+        let handle = self.new_chunk(id, &policy, hint, UsableSpace::Ordinary)?;
         let mut inode = self.tree.inodes()[&id].clone();
         inode.file_mut().fill(index, handle, from - start, to - from);
         self.tree.put_inode(id, inode);
-        self.drop_description_of_put(id);
+        self.clear_object_metadata_if_tagged(id);
         self.tree.on_data_changed(id);
         self.chunks.change(handle, |chunk| (chunk.length, chunk.sealed) = (to - from, true));
         let index = index + usize::from(from > start);
@@ -75,8 +75,8 @@ impl Metadata {
         let is_possible = gap > 0 && offset < i64::MAX as u64 && !self.tree.inodes()[&id].open;
         let about = "the offset lies beyond the end of the file";
         require(is_possible && self.rules.has(Feature::FillsBeyondEnd), Code::BeyondEnd, about)?;
-        let demand = Demand::new(Totals::NOTHING, Totals::of_bytes(gap + 1));
-        let handle = self.next_chunk_of(id, demand, hint, Room::Ordinary)?;
+        let demand = QuotaDemand::new(Totals::NOTHING, Totals::of_bytes(gap + 1));
+        let handle = self.next_chunk_of(id, demand, hint, UsableSpace::Ordinary)?;
         self.push_part(id, ChunkHandle::HOLE, gap);
         self.push_part(id, handle, 0);
         self.tree.touch(id, now, now);

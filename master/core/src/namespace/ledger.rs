@@ -22,7 +22,7 @@ use crate::Metadata;
 use crate::namespace::quota::credit::Destination;
 use crate::tree::inode::NOWHERE;
 use crate::tree::totals::Totals;
-use books::{Amount, Booking, Charge, Ledger, Purpose, Put};
+use books::{Account, Booking, Charge, CompactTotals, Ledger, Put};
 use common::{Feature, FileId};
 use std::collections::BTreeSet;
 
@@ -64,7 +64,7 @@ impl Metadata {
     }
 
     /// Removes the records of an unnamed inode that is about to get a name.
-    pub(crate) fn end_namelessness(&mut self, id: FileId) {
+    pub(crate) fn forget_unnamed(&mut self, id: FileId) {
         self.unnamed.remove(id);
         self.homes.remove(&id);
         self.ledger.remove(id);
@@ -73,11 +73,11 @@ impl Metadata {
     /// Brings the sums up to date with what was changed since the last call.
     pub(crate) fn settle_ledger(&mut self) {
         let mut touched: BTreeSet<FileId> = self.ledger.take_touched();
-        let reweighed = self.tree.take_resized_tops();
+        let resized_tops = self.tree.take_resized_tops();
         if self.ledger.is_empty() {
             return;
         }
-        let changed = self.tree.changed().iter().map(|(id, _)| *id).chain(reweighed);
+        let changed = self.tree.changed().iter().map(|(id, _)| *id).chain(resized_tops);
         touched.extend(changed.filter(|id| self.ledger.charge(*id).is_some()));
         while let Some(top) = touched.pop_first() {
             // An open file can leave its deleted tree, when the tree is purged or through another hard link.
@@ -102,28 +102,31 @@ impl Metadata {
         if self.unnamed.is_upload(top) {
             let put = self.ledger.charge(top).and_then(|charge| charge.put.as_ref());
             let bytes = whole.bytes.max(put.map_or(0, |put| put.announced).into());
-            let rest = Amount::of(Totals { entries: 0, bytes });
+            let rest = CompactTotals::of(Totals { entries: 0, bytes });
             let is_silent = self.unnamed.is_put(top) && self.ledger.reports_in(top).next().is_none();
-            let purpose = if is_silent { Purpose::SilentPut } else { Purpose::Unfinished };
-            return Booking { purpose, rest, ..Booking::default() };
+            let account = if is_silent { Account::SilentPut } else { Account::Unfinished };
+            return Booking { account, rest, ..Booking::default() };
         }
         let open = self.ledger.reports_in(top).fold(Totals::NOTHING, |sum, (file, _)| sum + self.cost(file));
         let entry = self.trash.last_trashed(top).and_then(|at| self.trash.quota_of((at, top)));
         Booking {
-            purpose: entry.map_or(Purpose::Deleted, Purpose::TrashOf),
-            open: Amount::of(open),
-            rest: Amount::of(whole - open),
+            account: entry.map_or(Account::Deleted, Account::TrashOf),
+            open: CompactTotals::of(open),
+            rest: CompactTotals::of(whole - open),
             attribute_bytes: self.tree.attribute_bytes(top),
         }
     }
 
     /// Panics if the sums differ from those that a master computes from a Raft snapshot.
     pub(crate) fn check_ledger(&self) {
-        let mut anew = self.clone();
-        anew.ledger = Ledger::default();
-        self.ledger.charges().for_each(|(id, charge)| anew.ledger.add(id, charge.clone()));
-        self.ledger.reports().iter().for_each(|((top, file), at_ns)| anew.ledger.report(*top, *file, *at_ns));
-        anew.settle_ledger();
-        assert_eq!(self.ledger, anew.ledger, "the ledger is not settled");
+        let mut rebuilt = self.clone();
+        rebuilt.ledger = Ledger::default();
+        self.ledger.charges().for_each(|(id, charge)| rebuilt.ledger.add(id, charge.clone()));
+        self.ledger
+            .reports()
+            .iter()
+            .for_each(|((top, file), at_ns)| rebuilt.ledger.report(*top, *file, *at_ns));
+        rebuilt.settle_ledger();
+        assert_eq!(self.ledger, rebuilt.ledger, "the ledger is not settled");
     }
 }

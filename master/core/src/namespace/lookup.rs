@@ -52,7 +52,7 @@ impl Metadata {
         match &inode.body {
             Body::File(file) => {
                 attr.device |= if self.is_overwriting(id) { OVERWRITING } else { 0 };
-                attr.device |= if self.is_described(tree, inner) { DESCRIBED } else { 0 };
+                attr.device |= if self.has_object_metadata(tree, inner) { DESCRIBED } else { 0 };
                 attr.length = file.length();
                 attr.count = file.parts().len() as u64;
                 let whole = self.file_policies[&inode.policy].chunk_bytes.unwrap_or(CHUNK_BYTES_MAX);
@@ -60,7 +60,7 @@ impl Metadata {
                     0 => self.chunk_bytes_within_quota(inner, file, whole),
                     _ => whole,
                 };
-                if let Some((handle, chunk)) = self.open_in(id.snapshot_and_file().0, inode) {
+                if let Some((handle, chunk)) = self.open_chunk_in(id.snapshot_and_file().0, inode) {
                     let known = file.parts().last().map_or(0, |p| p.length);
                     attr.length = attr.length - known + chunk.length;
                     attr.open = Some(handle).filter(|_| !chunk.sealed);
@@ -99,8 +99,8 @@ impl Metadata {
 
     /// The last chunk of a live file, if that is open or the only one.
     pub(crate) fn last_chunk(&self, attr: &Attr) -> Option<ChunkInfo> {
-        let told = attr.file.snapshot_and_file().0 == 0 && (attr.open.is_some() || attr.count == 1);
-        let file = self.tree.file(attr.file).filter(|_| told)?;
+        let is_included = attr.file.snapshot_and_file().0 == 0 && (attr.open.is_some() || attr.count == 1);
+        let file = self.tree.file(attr.file).filter(|_| is_included)?;
         self.chunk_info(attr.file, file.parts().len() - 1).ok()
     }
 
@@ -166,7 +166,7 @@ impl Metadata {
         let (tree, inner) = self.view(id).ok_or_else(gone)?;
         let file = tree.file(inner).ok_or_else(gone)?;
         let number = id.snapshot_and_file().0;
-        let open = self.open_in(number, &tree.inodes()[&inner]);
+        let open = self.open_chunk_in(number, &tree.inodes()[&inner]);
         let count = file.parts().len();
         let from = (from as usize).min(count);
         let to = (from + limit.clamp(1, LAYOUT_PAGE_MAX) as usize).min(count);

@@ -33,10 +33,10 @@ pub(crate) struct Trashed {
 impl Trashed {
     /// The absolute path before the deletion. A path that starts at an inode is completed with `path_of`, if
     /// possible.
-    fn path_before(&self, mut path_of: impl FnMut(FileId) -> Option<Vec<u8>>) -> Vec<u8> {
-        let told = Route::of(&self.path).ok();
-        let above = told.as_ref().and_then(|route| path_of(route.from));
-        match (above, told) {
+    fn original_path(&self, mut path_of: impl FnMut(FileId) -> Option<Vec<u8>>) -> Vec<u8> {
+        let route = Route::of(&self.path).ok();
+        let above = route.as_ref().and_then(|route| path_of(route.from));
+        match (above, route) {
             (Some(above), Some(Route { names, .. })) => {
                 let above = if above == b"/" { vec![] } else { above };
                 std::iter::once(&above[..]).chain(names).collect::<Vec<_>>().join(&b'/')
@@ -201,13 +201,13 @@ impl Trash {
         }
         let by_file = self.entries.keys().map(|(at, file)| (*file, *at)).collect::<BTreeSet<_>>();
         assert!(self.by_file.keys().eq(by_file.iter()), "the index of the trash is wrong");
-        let mut anew = Trash::default();
+        let mut rebuilt = Trash::default();
         for (key, quota) in &self.quotas {
             assert!(self.entries.contains_key(key), "{key:?} belongs to a quota, and is not in the trash");
-            anew.set_quota(*key, Some(*quota));
+            rebuilt.set_quota(*key, Some(*quota));
         }
         assert_eq!(
-            (&anew.by_quota, &anew.counts),
+            (&rebuilt.by_quota, &rebuilt.counts),
             (&self.by_quota, &self.counts),
             "the trash of quotas is wrong"
         );
@@ -254,7 +254,7 @@ impl Metadata {
 
     /// Whether an entry of the trash is only a name of a file that exists without it: the file has another name, or
     /// lost one later.
-    pub(super) fn is_spare_name(&self, key: TrashKey) -> bool {
+    pub(super) fn is_extra_link(&self, key: TrashKey) -> bool {
         let (at, file) = key;
         self.tree.inodes().contains_key(&file)
             && (self.tree.names(file) > 0 || self.trash.last_trashed(file) > Some(at))
@@ -293,9 +293,9 @@ impl Metadata {
     }
 
     /// Expires a trash entry early, if it still exists.
-    pub(super) fn end_trashed(&mut self, key: TrashKey) {
+    pub(super) fn expire_trashed(&mut self, key: TrashKey) {
         if self.trash.entries.contains_key(&key) {
-            if !self.is_spare_name(key) {
+            if !self.is_extra_link(key) {
                 self.trash.mark_for_deletion(key.1);
             }
             self.take_from_trash(key);
@@ -329,7 +329,7 @@ impl Metadata {
     /// Whether a client may see an entry of the trash.
     fn may_see_trashed(&self, by: Option<&Limits>, key: TrashKey, trashed: &Trashed) -> bool {
         let directory = || Route::of(&trashed.path).map_or(ROOT, |route| route.from);
-        self.may_see(by, key.1) && (by.is_none() || !self.is_spare_name(key) || self.may_see(by, directory()))
+        self.may_see(by, key.1) && (by.is_none() || !self.is_extra_link(key) || self.may_see(by, directory()))
     }
 
     /// The path that an entry of the trash had, as far as the client may see that. `known` remembers the paths of
@@ -350,12 +350,12 @@ impl Metadata {
             && self.tree.above(limits.root).any(|directory| directory == route.from)
             && let Some(own) = path_for(by, limits.root)
         {
-            let whole = trashed.path_before(|from| path_for(None, from));
+            let whole = trashed.original_path(|from| path_for(None, from));
             if whole.strip_prefix(&own[..]).is_some_and(|rest| rest.starts_with(b"/")) {
                 return whole;
             }
         }
-        trashed.path_before(|from| path_for(by, from))
+        trashed.original_path(|from| path_for(by, from))
     }
 
     /// The path of a directory, if the client may see that: the present one, or the one that it had when it was
@@ -374,7 +374,7 @@ impl Metadata {
                 let deletions = deletions.checked_sub(1)?;
                 let key = (self.trash.last_trashed(top)?, top);
                 let deleted = self.trash.entries.get(&key).filter(|t| !t.path.is_empty())?;
-                Some([deleted.path_before(|from| self.path_within(by, from, deletions)), path].concat())
+                Some([deleted.original_path(|from| self.path_within(by, from, deletions)), path].concat())
             }
         }
     }
@@ -415,7 +415,7 @@ impl Metadata {
         // Cancel a pending purge: another name of the file may have been in a directory that is being
         // deleted.
         self.trash.take((0, key.1));
-        self.end_namelessness(key.1);
+        self.forget_unnamed(key.1);
         self.tree.link(parent, name, key.1, now);
         Ok(key.1)
     }
@@ -475,7 +475,7 @@ impl Metadata {
                 break;
             }
             before = Some(key.0 + 1);
-            if !self.is_spare_name(*key) {
+            if !self.is_extra_link(*key) {
                 wanted = wanted.saturating_sub(self.tree.weight(key.1).bytes);
             }
         }
@@ -487,7 +487,7 @@ impl Metadata {
         let Some(inode) = self.tree.inodes().get(&file).cloned() else {
             return self.take_from_trash((at, file));
         };
-        if self.rules.has(Feature::TrashKeepsNames) && self.is_spare_name((at, file)) {
+        if self.rules.has(Feature::TrashKeepsNames) && self.is_extra_link((at, file)) {
             return self.take_from_trash((at, file));
         }
         if self.unnamed.contains(file) {

@@ -7,11 +7,11 @@
 
 use super::list::{Listing, split_prefix};
 use crate::requests::keys::{UsedKey, keys_of_deletions, keys_of_put, used};
-use crate::requests::{Replaced, Use};
-use crate::sharing::cached_places::Places;
+use crate::requests::{PathUse, RewrittenPaths};
+use crate::sharing::cached_places::AffectedPlaces;
 use crate::tree::inode::Origin;
 use crate::tree::uploads::is_uploads;
-use crate::{Answer, Asker, CachedPlace, DelegationConflict, Limits, Metadata, PlaceKind};
+use crate::{Answer, CachedPlace, DelegationConflict, Limits, Metadata, PlaceKind, Requester};
 use common::wire::client_master::{MasterRequest, Mutation};
 use common::wire::objects::{BucketRef, ListObjects, StatObject};
 use common::wire::path::{Route, entry_path};
@@ -23,16 +23,16 @@ impl Metadata {
     pub(crate) fn limit_object_request(&self, by: &Limits, request: &mut MasterRequest) -> Answer<()> {
         match &*request {
             MasterRequest::ListObjects(list) | MasterRequest::ListObjectsPlus(list) => {
-                self.limit_keys(by, &list.bucket, [(split_prefix(&list.prefix).0, Use::Enters)])
+                self.limit_keys(by, &list.bucket, [(split_prefix(&list.prefix).0, PathUse::ReadsDirectory)])
             }
             MasterRequest::BucketsWithUploads { below, .. } => {
-                self.limit_keys(by, below, [(vec![], Use::Enters)])
+                self.limit_keys(by, below, [(vec![], PathUse::ReadsDirectory)])
             }
             MasterRequest::StatObject(stat) if stat.key.is_empty() => {
-                self.limit_keys(by, &stat.bucket, [(vec![], Use::Enters)])
+                self.limit_keys(by, &stat.bucket, [(vec![], PathUse::ReadsDirectory)])
             }
             MasterRequest::StatObject(stat) => {
-                self.limit_keys(by, &stat.bucket, used(&stat.key, Use::Enters))
+                self.limit_keys(by, &stat.bucket, used(&stat.key, PathUse::ReadsDirectory))
             }
             _ => Err(Code::NoRight.into()),
         }
@@ -44,7 +44,7 @@ impl Metadata {
         &self,
         by: &Limits,
         change: &mut Mutation,
-        _: &mut Replaced,
+        _: &mut RewrittenPaths,
     ) -> Answer<()> {
         match &*change {
             Mutation::PutObject(put) => self.limit_keys(by, &put.bucket, keys_of_put(put)),
@@ -63,9 +63,11 @@ impl Metadata {
     ) -> Answer<()> {
         let own = BucketRef { path: bucket.path.clone(), s3_key: None };
         let bucket = self.bucket(Some(by), &own)?;
-        keys.into_iter().try_for_each(|(names, _)| match self.reach(&bucket, &names, &names.join(&b'/')) {
-            Err(refusal) if refusal.code == Code::NoRight => Err(refusal),
-            _ => Ok(()),
+        keys.into_iter().try_for_each(|(names, _)| {
+            match self.walk_within_limits(&bucket, &names, &names.join(&b'/')) {
+                Err(refusal) if refusal.code == Code::NoRight => Err(refusal),
+                _ => Ok(()),
+            }
         })
     }
 
@@ -76,30 +78,32 @@ impl Metadata {
         bucket: &BucketRef,
         keys: impl IntoIterator<Item = UsedKey<'a>>,
     ) -> Option<DelegationConflict> {
-        let judged = self.bucket(None, bucket).ok()?;
+        let resolved = self.bucket(None, bucket).ok()?;
         let is_allowed = |(names, _): &UsedKey| {
             names.first().is_some_and(|name| is_uploads(name))
-                || !self.reach(&judged, names, b"").is_err_and(|refusal| refusal.code == Code::NoRight)
+                || !self
+                    .walk_within_limits(&resolved, names, b"")
+                    .is_err_and(|refusal| refusal.code == Code::NoRight)
         };
         keys.into_iter().filter(is_allowed).find_map(|(names, how)| {
-            self.conflict_at(Asker::Other, &bucket.path, Use::Looks).or_else(|| {
+            self.conflict_at(Requester::Other, &bucket.path, PathUse::LooksUp).or_else(|| {
                 let path = entry_path(self.tree.resolve(&bucket.path).ok()?, &names.join(&b'/'));
-                self.conflict_at(Asker::Other, &path, how)
+                self.conflict_at(Requester::Other, &path, how)
             })
         })
     }
 
     pub(crate) fn conflict_of_stat(&self, request: &StatObject) -> Option<DelegationConflict> {
         match &request.key[..] {
-            [] => self.conflict_at(Asker::Other, &request.bucket.path, Use::Looks),
-            key => self.conflict_of_keys(&request.bucket, used(key, Use::Enters)),
+            [] => self.conflict_at(Requester::Other, &request.bucket.path, PathUse::LooksUp),
+            key => self.conflict_of_keys(&request.bucket, used(key, PathUse::ReadsDirectory)),
         }
     }
 
     /// A page ends before a delegated directory, so a listing only recalls a directory with which its page
     /// would begin.
     pub(crate) fn conflict_of_listing(&self, request: &ListObjects) -> Option<DelegationConflict> {
-        let top = (split_prefix(&request.prefix).0, Use::Enters);
+        let top = (split_prefix(&request.prefix).0, PathUse::ReadsDirectory);
         self.conflict_of_keys(&request.bucket, [top]).or_else(|| {
             match self.listing(None, request, 1).ok()? {
                 Listing::Page(_) => None,
@@ -114,16 +118,16 @@ impl Metadata {
 /// The names that a change removes from implicit directories, which disappear with their last entry.
 type Removed<'a> = BTreeMap<FileId, BTreeSet<&'a [u8]>>;
 
-impl Places<'_> {
+impl AffectedPlaces<'_> {
     /// Adds the cache entries for these keys, and for the implicit directories that may be removed with them.
     pub fn keys<'k>(&mut self, bucket: &BucketRef, keys: impl Iterator<Item = UsedKey<'k>>) {
         let mut keys = keys.peekable();
-        let Some(bucket) = keys.peek().and_then(|_| self.passed(&bucket.path)) else { return };
+        let Some(bucket) = keys.peek().and_then(|_| self.add_traversed(&bucket.path)) else { return };
         let mut removed = Removed::new();
         for (names, how) in keys {
             self.name(&entry_path(bucket, &names.join(&b'/')));
-            if how != Use::Creates {
-                self.pruned(bucket, &names, &mut removed);
+            if how != PathUse::Creates {
+                self.add_pruned(bucket, &names, &mut removed);
             }
         }
         for (directory, names) in removed {
@@ -134,11 +138,11 @@ impl Places<'_> {
     }
 
     /// Adds the components of a path as traversed, up to the first missing one. Returns the inode at its end.
-    fn passed(&mut self, path: &[u8]) -> Option<FileId> {
+    fn add_traversed(&mut self, path: &[u8]) -> Option<FileId> {
         let Route { from, names } = Route::of(path).ok()?;
         names.into_iter().try_fold(from, |directory, name| {
             let inode = self.state.tree.child(directory, name);
-            let (name, kind) = (Some(name.to_vec()), PlaceKind::Passed);
+            let (name, kind) = (Some(name.to_vec()), PlaceKind::Traversed);
             self.list.push(CachedPlace { directory, name, inode, kind });
             inode
         })
@@ -146,13 +150,13 @@ impl Places<'_> {
 
     /// Adds the implicit directories that become empty if this key is removed. Directories with a quota or
     /// other settings are included, since they can lose those before the change is applied.
-    fn pruned<'k>(&mut self, bucket: FileId, names: &[&'k [u8]], removed: &mut Removed<'k>) {
+    fn add_pruned<'k>(&mut self, bucket: FileId, names: &[&'k [u8]], removed: &mut Removed<'k>) {
         let state = self.state;
-        let trail = state.trail(bucket, names);
-        if trail.len() <= names.len() {
+        let path_inodes = state.inodes_along(bucket, names);
+        if path_inodes.len() <= names.len() {
             return;
         }
-        for (depth, directory) in trail[..names.len()].iter().enumerate().rev() {
+        for (depth, directory) in path_inodes[..names.len()].iter().enumerate().rev() {
             if state.tree.inodes().get(directory).is_none_or(|inode| inode.origin() != Origin::Put) {
                 return;
             }
@@ -161,7 +165,7 @@ impl Places<'_> {
             if depth == 0 || Some(gone.len() as u64) < state.entries_in(*directory) {
                 return;
             }
-            self.name(&entry_path(trail[depth - 1], names[depth - 1]));
+            self.name(&entry_path(path_inodes[depth - 1], names[depth - 1]));
         }
     }
 }

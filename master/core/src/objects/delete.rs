@@ -1,6 +1,6 @@
 //! Deletes objects, uploads and buckets, and the directories that were only there for them.
 
-use super::place::{Bucket, Intent, Place};
+use super::place::{Bucket, Intent, ResolvedKey};
 use crate::tree::inode::Origin;
 use crate::tree::uploads::is_uploads;
 use crate::tree::{or_not_found, require_at};
@@ -27,7 +27,7 @@ impl Metadata {
         let needs_bucket = request.deletions.iter().any(|deletion| !matches!(deletion, Deletion::Unnamed(_)));
         // `NoRight` is reported per deletion. Otherwise the form of the reply would reveal whether the bucket
         // exists.
-        if let Err(refusal) = self.reach(&bucket, &[], b"")
+        if let Err(refusal) = self.walk_within_limits(&bucket, &[], b"")
             && refusal.code == Code::NoBucket
             && needs_bucket
         {
@@ -55,13 +55,13 @@ impl Metadata {
         trash: bool,
         now: i64,
     ) -> Answer<()> {
-        let place = self.place(bucket, key, Intent::Write)?;
+        let place = self.resolve_key(bucket, key, Intent::Write)?;
         let object = self.object_at(&place);
-        self.meets(condition, object, key)?;
+        self.check_object_condition(condition, object, key)?;
         match object {
             None => {}
-            Some(directory) if place.is_of_directory => {
-                self.describe(directory, vec![], None);
+            Some(directory) if place.ends_with_slash => {
+                self.set_object_metadata(directory, vec![], None);
                 self.tree.change(directory, |inode| {
                     inode.set_origin(Origin::Put);
                     inode.ctime_ns = now;
@@ -86,9 +86,9 @@ impl Metadata {
     }
 
     fn delete_empty_directory(&mut self, bucket: &Bucket, name: &[u8], trash: bool, now: i64) -> Answer<()> {
-        let place = self.place(bucket, name, Intent::Write)?;
+        let place = self.resolve_key(bucket, name, Intent::Write)?;
         // Require access to the parent, so that no client removes the directory to which it is limited.
-        self.reach(bucket, &place.names[..place.names.len() - 1], name)?;
+        self.walk_within_limits(bucket, &place.names[..place.names.len() - 1], name)?;
         let directory = or_not_found(place.found().filter(|id| self.tree.is_directory(*id)), name)?;
         let uploads = self.tree.child(directory, UPLOADS.as_bytes());
         let ignored = uploads.filter(|uploads| self.entries_in(*uploads) == Some(0));
@@ -102,14 +102,14 @@ impl Metadata {
     }
 
     /// Removes the name to which a key leads.
-    pub(super) fn remove_key(&mut self, bucket: &Bucket, place: &Place, trash: bool, now: i64) {
+    pub(super) fn remove_key(&mut self, bucket: &Bucket, place: &ResolvedKey, trash: bool, now: i64) {
         let is_part = bucket.is_in_uploads || place.names.iter().any(|name| is_uploads(name));
         let (parent, name) = place.entry();
         if !trash || is_part {
             return self.remove_name(parent, name, now);
         }
         // The path begins at the bucket, since the directories below it may be removed with this key.
-        let path = entry_path(place.trail[0], place.key);
+        let path = entry_path(place.inodes[0], place.key);
         self.change_keys(parent, |state| state.delete_entry(parent, name, &path, now));
     }
 
@@ -120,15 +120,15 @@ impl Metadata {
 
     /// Removes the empty implicit directory at this depth of a key's path, and the ancestors that become
     /// empty, up to the bucket. Only the highest one is unlinked.
-    pub(super) fn prune(&mut self, place: &Place, depth: usize, now: i64) {
+    pub(super) fn prune(&mut self, place: &ResolvedKey, depth: usize, now: i64) {
         let goes = |at: &usize| {
-            let directory = place.trail[*at];
+            let directory = place.inodes[*at];
             self.tree.inodes()[&directory].origin() == Origin::Put
                 && self.entries_in(directory) == Some((*at < depth).into())
                 && !self.is_configured(directory)
         };
         if let Some(highest) = (1..=depth).rev().take_while(goes).last() {
-            self.remove_name(place.trail[highest - 1], place.names[highest - 1], now);
+            self.remove_name(place.inodes[highest - 1], place.names[highest - 1], now);
         }
     }
 

@@ -17,7 +17,7 @@ use common::{ClientId, Feature, FileId};
 
 impl Metadata {
     /// Whether a file has a content tag or S3 attributes, which `Attr` flags as `DESCRIBED`.
-    pub(crate) fn is_described(&self, tree: &Tree, file: FileId) -> bool {
+    pub(crate) fn has_object_metadata(&self, tree: &Tree, file: FileId) -> bool {
         let mut xattrs = tree.extras().get(&file).into_iter().flat_map(|extra| &extra.xattrs);
         self.rules.has(Feature::BeginWrite)
             && (tree.tags().get(file).is_some() || xattrs.any(|(name, _)| name.starts_with(ATTRIBUTE_PREFIX)))
@@ -26,23 +26,23 @@ impl Metadata {
     /// Carries out `BeginWrite`.
     pub(crate) fn begin_write(&mut self, file: FileId, mtime_ns: i64, by: Option<ClientId>, now: i64) {
         if self.tree.file(file).is_some() {
-            self.drop_description(file);
-            self.written(&WriteReport { file, open: None, mtime_ns: Some(mtime_ns) }, by, now);
+            self.clear_object_metadata(file);
+            self.apply_write_report(&WriteReport { file, open: None, mtime_ns: Some(mtime_ns) }, by, now);
         }
     }
 
     /// Clears the content tag and S3 attributes of a file whose data changes now.
-    pub(crate) fn drop_description(&mut self, file: FileId) {
-        if self.is_described(&self.tree, file) {
-            self.describe(file, vec![], None);
+    pub(crate) fn clear_object_metadata(&mut self, file: FileId) {
+        if self.has_object_metadata(&self.tree, file) {
+            self.set_object_metadata(file, vec![], None);
         }
     }
 
     /// Clears the content tag and S3 attributes after a write that may have been delayed, but only if the
     /// file still has its tag. Call this before the tag is removed.
-    pub(crate) fn drop_description_of_put(&mut self, file: FileId) {
+    pub(crate) fn clear_object_metadata_if_tagged(&mut self, file: FileId) {
         if self.tree.tags().get(file).is_some() {
-            self.drop_description(file);
+            self.clear_object_metadata(file);
         }
     }
 }

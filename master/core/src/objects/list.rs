@@ -28,7 +28,7 @@ struct Cursor<'a> {
     /// The remaining entries, in name order.
     entries: Peekable<Box<dyn Iterator<Item = Entry<'a>> + 'a>>,
     /// A stack of directories that are held back until all names that sort before `name/` are listed.
-    held: Vec<Entry<'a>>,
+    deferred: Vec<Entry<'a>>,
 }
 
 /// How a listing treats a directory entry.
@@ -84,12 +84,12 @@ impl Metadata {
         let ListObjects { prefix, after, .. } = request;
         let bucket = self.bucket(by, &request.bucket)?;
         let (names, stem) = split_prefix(prefix);
-        let trail = self.reach(&bucket, &names, prefix)?;
+        let inodes = self.walk_within_limits(&bucket, &names, prefix)?;
         let has_keys = prefix.len() <= KEY_BYTES_MAX
             && names.iter().all(|name| is_key_name(name))
-            && !bucket.hides(&names)
+            && !bucket.is_reserved(&names)
             && (after < prefix || after.starts_with(prefix));
-        let top = trail.get(names.len()).copied().filter(|top| has_keys && self.entries_in(*top).is_some());
+        let top = inodes.get(names.len()).copied().filter(|top| has_keys && self.entries_in(*top).is_some());
         let Some(top) = top else { return Ok(Listing::Page(ObjectPage::default())) };
         let mut items = vec![];
         if stem.is_empty() && prefix > after && self.is_directory_key(top) {
@@ -165,26 +165,27 @@ impl Metadata {
         let after = after.unwrap_or_default();
         let longest = after.iter().take(NAME_BYTES_MAX).take_while(|byte| **byte != b'/').count();
         let lengths = (stem.len().max(1)..=longest).filter(|len| after.get(*len).is_none_or(|b| *b <= b'/'));
-        let due = lengths.filter_map(|len| Some((&after[..len], self.step(directory, &after[..len])?)));
-        // `step` also leads to the list of snapshots, which is no entry.
+        let due =
+            lengths.filter_map(|len| Some((&after[..len], self.lookup_child(directory, &after[..len])?)));
+        // `lookup_child` also leads to the list of snapshots, which is no entry.
         let due = due.filter(|(_, id)| id.snapshot_and_file().0 != FileId::SNAPSHOT_MAX);
-        let held = due.filter(|entry| self.kind_of(*entry, key_len) == Kind::Directory).collect();
-        Cursor { key_len, entries: entries.peekable(), held }
+        let deferred = due.filter(|entry| self.kind_of(*entry, key_len) == Kind::Directory).collect();
+        Cursor { key_len, entries: entries.peekable(), deferred }
     }
 
     /// The next entry in the order of keys.
     fn next_entry<'a>(&self, cursor: &mut Cursor<'a>, visits: &mut usize) -> Option<(Entry<'a>, Kind)> {
         loop {
-            let held = cursor.held.last();
+            let deferred = cursor.deferred.last();
             let is_first = |(name, _): &Entry| {
-                held.is_none_or(|(directory, _)| name.iter().lt(directory.iter().chain(b"/")))
+                deferred.is_none_or(|(directory, _)| name.iter().lt(directory.iter().chain(b"/")))
             };
             let Some(entry) = cursor.entries.next_if(is_first) else {
-                return cursor.held.pop().map(|entry| (entry, Kind::Directory));
+                return cursor.deferred.pop().map(|entry| (entry, Kind::Directory));
             };
             *visits += 1;
             match self.kind_of(entry, cursor.key_len) {
-                Kind::Directory => cursor.held.push(entry),
+                Kind::Directory => cursor.deferred.push(entry),
                 kind => return Some((entry, kind)),
             }
         }

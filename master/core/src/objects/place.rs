@@ -38,30 +38,30 @@ pub(super) struct Bucket<'a> {
 struct Root {
     directory: FileId,
     /// Whether the bucket lies within the directory. Otherwise each key must lead through the directory.
-    has_bucket: bool,
+    contains_bucket: bool,
 }
 
 /// An object key, resolved to inodes as far as they exist.
-pub(super) struct Place<'a> {
+pub(super) struct ResolvedKey<'a> {
     pub key: &'a [u8],
     /// The components of the key; never empty.
     pub names: Vec<&'a [u8]>,
     /// Whether the key ends with `/`.
-    pub is_of_directory: bool,
+    pub ends_with_slash: bool,
     /// The bucket, and the inodes of the names as far as they exist. All but the last are directories.
-    pub trail: Vec<FileId>,
+    pub inodes: Vec<FileId>,
 }
 
-impl Place<'_> {
+impl ResolvedKey<'_> {
     /// The inode of the key's last component, if it exists.
     pub fn found(&self) -> Option<FileId> {
-        self.trail.get(self.names.len()).copied()
+        self.inodes.get(self.names.len()).copied()
     }
 
     /// The directory and name of the inode that was found.
     pub fn entry(&self) -> (FileId, &[u8]) {
         let last = self.names.len() - 1;
-        (self.trail[last], self.names[last])
+        (self.inodes[last], self.names[last])
     }
 
     /// The first `depth` components of the key, without a trailing `/`.
@@ -74,7 +74,7 @@ impl Bucket<'_> {
     /// Refuses reserved names, and writes with a read-only S3 key or into a snapshot. `key` is for the
     /// refusal.
     pub fn permits(&self, intent: Intent, names: &[&[u8]], key: &[u8]) -> Answer<()> {
-        if self.hides(names) {
+        if self.is_reserved(names) {
             return Err(Refusal::new(Code::BadName, format!("the part {UPLOADS:?} of the key is reserved")));
         }
         match intent {
@@ -87,7 +87,7 @@ impl Bucket<'_> {
     }
 
     /// Whether these names lead to uploads, which only gateways themselves may use.
-    pub fn hides(&self, names: &[&[u8]]) -> bool {
+    pub fn is_reserved(&self, names: &[&[u8]]) -> bool {
         self.has_s3_key && names.iter().any(|name| is_uploads(name))
     }
 
@@ -97,9 +97,9 @@ impl Bucket<'_> {
     }
 
     /// Whether the request may see the last of these inodes, which form a path from the bucket.
-    pub fn shows(&self, trail: &[FileId]) -> bool {
+    pub fn can_see(&self, inodes: &[FileId]) -> bool {
         let mut roots = self.caller.iter().chain(&self.s3_key);
-        roots.all(|root| root.has_bucket || trail.contains(&root.directory))
+        roots.all(|root| root.contains_bucket || inodes.contains(&root.directory))
     }
 }
 
@@ -110,10 +110,10 @@ impl Metadata {
         let rights = bucket.s3_key.map(|key| self.limits_of_s3_key(key)).transpose()?;
         // As in other requests, inodes outside the caller's directory are treated as nonexistent.
         let may_begin = from == ROOT || by.is_none_or(|by| self.is_within(by.root, from));
-        let trail = if may_begin { self.trail(from, &names) } else { vec![] };
+        let inodes = if may_begin { self.inodes_along(from, &names) } else { vec![] };
         let root = |directory| Root {
             directory,
-            has_bucket: self.is_within(directory, from) || trail.contains(&directory),
+            contains_bucket: self.is_within(directory, from) || inodes.contains(&directory),
         };
         let is_there = |id: &FileId| match id.snapshot_and_file() {
             _ if self.entries_in(*id).is_none() => false,
@@ -122,7 +122,7 @@ impl Metadata {
         };
         Ok(Bucket {
             path: &bucket.path,
-            directory: trail.get(names.len()).copied().filter(is_there),
+            directory: inodes.get(names.len()).copied().filter(is_there),
             caller: by.map(|by| root(by.root)),
             s3_key: rights.map(|rights| rights.root).filter(|directory| *directory != ROOT).map(root),
             has_s3_key: rights.is_some(),
@@ -136,26 +136,36 @@ impl Metadata {
     pub(super) fn visible_directory(&self, bucket: &Bucket) -> Answer<FileId> {
         let both = bucket.directory.zip(bucket.s3_key);
         let is_above = both.is_some_and(|(at, root)| self.tree.above(root.directory).any(|dir| dir == at));
-        let trail = match is_above {
-            true => self.reach(&bucket.for_caller(), &[], b"")?,
-            false => self.reach(bucket, &[], b"")?,
+        let inodes = match is_above {
+            true => self.walk_within_limits(&bucket.for_caller(), &[], b"")?,
+            false => self.walk_within_limits(bucket, &[], b"")?,
         };
-        Ok(trail[0])
+        Ok(inodes[0])
     }
 
     /// Looks up a key, if the request may use it.
-    pub(super) fn place<'k>(&self, bucket: &Bucket, key: &'k [u8], intent: Intent) -> Answer<Place<'k>> {
-        let (names, is_of_directory) = names_of_key(key)?;
+    pub(super) fn resolve_key<'k>(
+        &self,
+        bucket: &Bucket,
+        key: &'k [u8],
+        intent: Intent,
+    ) -> Answer<ResolvedKey<'k>> {
+        let (names, ends_with_slash) = names_of_key(key)?;
         bucket.permits(intent, &names, key)?;
-        let trail = self.reach(bucket, &names, key)?;
-        Ok(Place { key, names, is_of_directory, trail })
+        let inodes = self.walk_within_limits(bucket, &names, key)?;
+        Ok(ResolvedKey { key, names, ends_with_slash, inodes })
     }
 
     /// The existing inodes from the bucket along these names, if the request has access to them. `key` is for
     /// the refusal.
-    pub(super) fn reach(&self, bucket: &Bucket, names: &[&[u8]], key: &[u8]) -> Answer<Vec<FileId>> {
-        let trail = bucket.directory.map_or(vec![], |directory| self.trail(directory, names));
-        if !bucket.shows(&trail) {
+    pub(super) fn walk_within_limits(
+        &self,
+        bucket: &Bucket,
+        names: &[&[u8]],
+        key: &[u8],
+    ) -> Answer<Vec<FileId>> {
+        let inodes = bucket.directory.map_or(vec![], |directory| self.inodes_along(directory, names));
+        if !bucket.can_see(&inodes) {
             let what = match key {
                 [] => "the bucket".into(),
                 key => format!("{:?}", String::from_utf8_lossy(key)),
@@ -164,18 +174,18 @@ impl Metadata {
             let about = format!("this {whose} is limited to a directory, and {what} lies outside");
             return Err(Refusal::new(Code::NoRight, about));
         }
-        if trail.is_empty() { refuse(Code::NoBucket, bucket.path) } else { Ok(trail) }
+        if inodes.is_empty() { refuse(Code::NoBucket, bucket.path) } else { Ok(inodes) }
     }
 
     /// `from` and the inodes to which these names lead, as far as they exist.
-    pub(super) fn trail(&self, from: FileId, names: &[&[u8]]) -> Vec<FileId> {
+    pub(super) fn inodes_along(&self, from: FileId, names: &[&[u8]]) -> Vec<FileId> {
         let mut names = names.iter();
         let first = self.inode(from).map(|_| from);
-        std::iter::successors(first, |at| self.step(*at, names.next()?)).collect()
+        std::iter::successors(first, |at| self.lookup_child(*at, names.next()?)).collect()
     }
 
     /// The inode with this name in a directory, in the live tree or in a snapshot.
-    pub(super) fn step(&self, directory: FileId, name: &[u8]) -> Option<FileId> {
+    pub(super) fn lookup_child(&self, directory: FileId, name: &[u8]) -> Option<FileId> {
         match directory.snapshot_and_file() {
             (0, _) if name == SNAPSHOT_DIR => {
                 self.entries_in(directory).map(|_| directory.in_snapshot(FileId::SNAPSHOT_MAX))

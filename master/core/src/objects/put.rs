@@ -2,8 +2,8 @@
 
 use super::ATTRIBUTE_PREFIX;
 use super::parts::Parts;
-use super::place::{Bucket, Intent, Place};
-use crate::namespace::quota::admission::{Demand, Goal};
+use super::place::{Bucket, Intent, ResolvedKey};
+use crate::namespace::quota::admission::{DemandKind, QuotaDemand};
 use crate::tree::inode::{Inode, Origin};
 use crate::tree::totals::Totals;
 use crate::tree::uploads::is_uploads;
@@ -28,12 +28,12 @@ enum Data<'a> {
     /// A file without a name, and its length.
     File(FileId, u64),
     /// An existing object that is renamed from this key.
-    Moved(FileId, Place<'a>),
+    Moved(FileId, ResolvedKey<'a>),
     Parts(Parts),
 }
 
 /// How a put changes quota usage.
-struct Growth {
+struct UsageChange {
     /// The object that the put replaces.
     replaced: Totals,
     /// The object and its new directories.
@@ -59,11 +59,11 @@ impl Metadata {
         // Masters of earlier builds could not read the result in a Raft snapshot.
         require_rules(self.rules, Feature::Objects, "objects")?;
         let bucket = self.bucket(by, &put.bucket)?;
-        let place = self.place(&bucket, &put.key, Intent::Write)?;
+        let place = self.resolve_key(&bucket, &put.key, Intent::Write)?;
         let id = match &put.source {
             Source::Present => self.put_attributes(&place, put, now)?,
-            Source::Empty if place.is_of_directory => self.put_directory(&bucket, &place, put, now)?,
-            _ if place.is_of_directory => {
+            Source::Empty if place.ends_with_slash => self.put_directory(&bucket, &place, put, now)?,
+            _ if place.ends_with_slash => {
                 return Err(Refusal::new(Code::BadArgument, "a key that ends with `/` cannot have data"));
             }
             _ => self.put_data(by, &bucket, &place, put, now)?,
@@ -71,24 +71,30 @@ impl Metadata {
         Ok(self.object_info(id))
     }
 
-    fn put_attributes(&mut self, place: &Place, put: &PutObject, now: i64) -> Answer<FileId> {
+    fn put_attributes(&mut self, place: &ResolvedKey, put: &PutObject, now: i64) -> Answer<FileId> {
         let id = or_not_found(self.object_at(place), place.key)?;
-        self.meets(put.condition, Some(id), place.key)?;
-        let attributes = self.attributes_after(Some(id), &put.attributes)?;
-        self.may_describe(id, &attributes)?;
-        self.describe_anew(id, attributes, self.tree.tags().get(id), now);
+        self.check_object_condition(put.condition, Some(id), place.key)?;
+        let attributes = self.validated_attributes(Some(id), &put.attributes)?;
+        self.check_metadata_quota(id, &attributes)?;
+        self.update_object_metadata(id, attributes, self.tree.tags().get(id), now);
         Ok(id)
     }
 
-    fn put_directory(&mut self, bucket: &Bucket, place: &Place, put: &PutObject, now: i64) -> Answer<FileId> {
+    fn put_directory(
+        &mut self,
+        bucket: &Bucket,
+        place: &ResolvedKey,
+        put: &PutObject,
+        now: i64,
+    ) -> Answer<FileId> {
         let there = place.found().filter(|id| self.tree.is_directory(*id));
         // Creating a bucket must fail if its directory exists, even if that directory is not listed as a key.
         let object = if put.condition == Condition::Absent { there } else { self.object_at(place) };
-        self.meets(put.condition, object, place.key)?;
-        let attributes = self.attributes_after(there, &put.attributes)?;
+        self.check_object_condition(put.condition, object, place.key)?;
+        let attributes = self.validated_attributes(there, &put.attributes)?;
         if let Some(id) = there {
-            self.may_describe(id, &attributes)?;
-            self.describe_anew(id, attributes, put.tag, now);
+            self.check_metadata_quota(id, &attributes)?;
+            self.update_object_metadata(id, attributes, put.tag, now);
             return Ok(id);
         }
         let missing = self.missing_directories(place, place.names.len())?;
@@ -98,12 +104,16 @@ impl Metadata {
             && is_uploads(place.names[0])
             && attributes.iter().any(|(name, _)| name == UPLOAD_KEY_XATTR);
         let added = Totals::of_entries(missing - u64::from(is_first_upload));
-        let growth =
-            Growth { replaced: Totals::NOTHING, added, source: None, attribute_bytes: bytes_of(&attributes) };
-        self.has_room(bucket, place, &growth)?;
+        let usage_change = UsageChange {
+            replaced: Totals::NOTHING,
+            added,
+            source: None,
+            attribute_bytes: bytes_of(&attributes),
+        };
+        self.check_put_quotas(bucket, place, &usage_change)?;
         let id = self.make_directories(bucket, place, place.names.len(), now);
         self.tree.change(id, |inode| inode.set_origin(Origin::Key));
-        self.describe(id, attributes, put.tag);
+        self.set_object_metadata(id, attributes, put.tag);
         Ok(id)
     }
 
@@ -111,7 +121,7 @@ impl Metadata {
         &mut self,
         by: Option<&Limits>,
         bucket: &Bucket,
-        place: &Place,
+        place: &ResolvedKey,
         put: &PutObject,
         now: i64,
     ) -> Answer<FileId> {
@@ -123,11 +133,15 @@ impl Metadata {
             }
             _ => None,
         };
-        if upload.as_ref().and_then(Place::found).is_some_and(|directory| place.trail.contains(&directory)) {
+        if upload
+            .as_ref()
+            .and_then(ResolvedKey::found)
+            .is_some_and(|directory| place.inodes.contains(&directory))
+        {
             return Err(Refusal::new(Code::BadArgument, "the key lies in the directory of its own upload"));
         }
         let data = self.data_of(by, bucket, &put.source, upload.as_ref())?;
-        self.meets(put.condition, self.object_at(place), place.key)?;
+        self.check_object_condition(put.condition, self.object_at(place), place.key)?;
         let depth = place.names.len() - 1;
         let missing = self.missing_directories(place, depth)?;
         let old = place.found();
@@ -136,7 +150,7 @@ impl Metadata {
         }
         // A symlink or special file is not an object, but `Condition::Absent` must not replace it either.
         require_at(old.is_none() || put.condition != Condition::Absent, Code::Exists, place.key)?;
-        let attributes = self.attributes_after(None, &put.attributes)?;
+        let attributes = self.validated_attributes(None, &put.attributes)?;
         if let Data::Moved(file, from) = &data
             && from.key == place.key
         {
@@ -144,10 +158,10 @@ impl Metadata {
         }
         // A moved object keeps the attributes that it has.
         let attribute_bytes = if matches!(data, Data::Moved(..)) { 0 } else { bytes_of(&attributes) };
-        self.has_room(
+        self.check_put_quotas(
             bucket,
             place,
-            &Growth { attribute_bytes, ..self.growth(&data, old, missing, upload.as_ref()) },
+            &UsageChange { attribute_bytes, ..self.usage_change(&data, old, missing, upload.as_ref()) },
         )?;
 
         // Nothing is refused from here on.
@@ -163,20 +177,20 @@ impl Metadata {
             }
             Data::File(file, length) => {
                 self.declare_length(file, length);
-                self.end_namelessness(file);
+                self.forget_unnamed(file);
                 (file, None)
             }
             Data::Empty => (self.new_file(parent, None, now), None),
             Data::Parts(parts) => (self.new_file(parent, parts.policy, now), Some(parts)),
         };
-        self.name_new(file, parent, name, FILE_MODE, now);
+        self.link_new_inode(file, parent, name, FILE_MODE, now);
         if let Some(upload) = &upload {
             self.remove_upload(upload, now);
         }
         if let Some(parts) = parts {
             self.take_parts(&parts, file);
         }
-        self.describe(file, attributes, put.tag);
+        self.set_object_metadata(file, attributes, put.tag);
         Ok(file)
     }
 
@@ -185,7 +199,7 @@ impl Metadata {
         by: Option<&Limits>,
         bucket: &Bucket,
         source: &'a Source,
-        upload: Option<&Place>,
+        upload: Option<&ResolvedKey>,
     ) -> Answer<Data<'a>> {
         match source {
             Source::Empty | Source::Present => Ok(Data::Empty),
@@ -196,9 +210,9 @@ impl Metadata {
                 Ok(Data::File(*file, *length))
             }
             Source::Moved { from } => {
-                let from = self.place(bucket, from, Intent::Write)?;
+                let from = self.resolve_key(bucket, from, Intent::Write)?;
                 let file = or_not_found(self.object_at(&from), from.key)?;
-                require_at(!from.is_of_directory, Code::IsADirectory, from.key)?;
+                require_at(!from.ends_with_slash, Code::IsADirectory, from.key)?;
                 Ok(Data::Moved(file, from))
             }
             Source::Parts { digest, left_out, upload: _ } => {
@@ -212,7 +226,13 @@ impl Metadata {
         self.unnamed.is_upload(file) && by.is_none_or(|by| self.is_within(by.root, file))
     }
 
-    fn growth(&self, data: &Data, old: Option<FileId>, directories: u64, upload: Option<&Place>) -> Growth {
+    fn usage_change(
+        &self,
+        data: &Data,
+        old: Option<FileId>,
+        directories: u64,
+        upload: Option<&ResolvedKey>,
+    ) -> UsageChange {
         // A file with several names still counts where one of the others is.
         let weight = |id| if self.tree.names(id) == 1 { self.cost(id) } else { Totals::NOTHING };
         let (file, source) = match data {
@@ -222,7 +242,7 @@ impl Metadata {
             }
             Data::Moved(file, from) => (weight(*file), Some(from)),
         };
-        Growth {
+        UsageChange {
             replaced: old.map_or(Totals::NOTHING, weight),
             added: file + Totals::of_entries(directories),
             source: source.and_then(|from| Some((from.entry().0, weight(from.found()?)))),
@@ -232,20 +252,25 @@ impl Metadata {
 
     /// Checks the quotas for a put. The refusal only names the directory and its usage if the request may see
     /// it.
-    fn has_room(&self, bucket: &Bucket, place: &Place, growth: &Growth) -> Answer<()> {
+    fn check_put_quotas(
+        &self,
+        bucket: &Bucket,
+        place: &ResolvedKey,
+        usage_change: &UsageChange,
+    ) -> Answer<()> {
         if self.quotas.is_empty() {
             return Ok(());
         }
-        let deepest = place.trail[place.trail.len().min(place.names.len()) - 1];
+        let deepest = place.inodes[place.inodes.len().min(place.names.len()) - 1];
         for directory in self.tree.upwards(deepest).filter(|directory| self.quotas.contains_key(directory)) {
-            let source = growth.source.filter(|(source, _)| self.tree.encloses(directory, *source));
-            let minus = growth.replaced + source.map_or(Totals::NOTHING, |(_, weight)| weight);
-            let plus = growth.added + self.attribute_cost(growth.attribute_bytes);
-            let goal = Goal::Name { directory: deepest };
-            let demand = Demand { minus, plus, goal, adds_attributes: growth.attribute_bytes > 0 };
+            let source = usage_change.source.filter(|(source, _)| self.tree.encloses(directory, *source));
+            let minus = usage_change.replaced + source.map_or(Totals::NOTHING, |(_, weight)| weight);
+            let plus = usage_change.added + self.attribute_cost(usage_change.attribute_bytes);
+            let kind = DemandKind::Name { directory: deepest };
+            let demand = QuotaDemand { minus, plus, kind, adds_attributes: usage_change.attribute_bytes > 0 };
             self.check_quota(directory, &demand).map_err(|refusal| {
-                let depth = place.trail.iter().position(|at| *at == directory);
-                let about = match depth.filter(|depth| bucket.shows(&place.trail[..=*depth])) {
+                let depth = place.inodes.iter().position(|at| *at == directory);
+                let about = match depth.filter(|depth| bucket.can_see(&place.inodes[..=*depth])) {
                     None => "a directory above".into(),
                     Some(0) => format!("the bucket: {}", refusal.about),
                     Some(depth) => format!("{}/: {}", place.key_at(depth), refusal.about),
@@ -258,19 +283,19 @@ impl Metadata {
 
     /// Checks the quotas for replacing an object's attributes. The refusal omits the usage, which the request
     /// may not be allowed to see.
-    fn may_describe(&self, id: FileId, attributes: &Attributes) -> Answer<()> {
+    fn check_metadata_quota(&self, id: FileId, attributes: &Attributes) -> Answer<()> {
         let known = self.tree.extras().get(&id).into_iter().flat_map(|extra| &extra.xattrs);
         let replaced: Attributes =
             known.filter(|(name, _)| name.starts_with(ATTRIBUTE_PREFIX)).cloned().collect();
         let [minus, plus] = [&replaced, attributes].map(|all| self.attribute_cost(bytes_of(all)));
-        self.may_change(id, Demand { adds_attributes: true, ..Demand::new(minus, plus) })
+        self.may_change(id, QuotaDemand { adds_attributes: true, ..QuotaDemand::new(minus, plus) })
             .map_err(|refusal| Refusal::new(refusal.code, "it has no room for this metadata"))
     }
 
     /// How many of the first `depth` names of a key have to be created as directories.
-    fn missing_directories(&self, place: &Place, depth: usize) -> Answer<u64> {
-        let there = depth.min(place.trail.len() - 1);
-        match self.tree.is_directory(place.trail[there]) {
+    fn missing_directories(&self, place: &ResolvedKey, depth: usize) -> Answer<u64> {
+        let there = depth.min(place.inodes.len() - 1);
+        match self.tree.is_directory(place.inodes[there]) {
             true => Ok((depth - there) as u64),
             false => Err(Refusal::new(Code::NotADirectory, place.key_at(there))),
         }
@@ -278,15 +303,15 @@ impl Metadata {
 
     /// Creates the missing directories among the first `depth` components of a key, and returns the deepest
     /// one.
-    fn make_directories(&mut self, bucket: &Bucket, place: &Place, depth: usize, now: i64) -> FileId {
-        let there = depth.min(place.trail.len() - 1);
+    fn make_directories(&mut self, bucket: &Bucket, place: &ResolvedKey, depth: usize, now: i64) -> FileId {
+        let there = depth.min(place.inodes.len() - 1);
         let uploads_at = place.names.iter().position(|name| is_uploads(name));
-        let mut parent = place.trail[there];
+        let mut parent = place.inodes[there];
         for at in there..depth {
             let is_upload = bucket.is_in_uploads || uploads_at.is_some_and(|uploads_at| uploads_at <= at);
             let mode = if is_upload { UPLOAD_MODE } else { DIRECTORY_MODE };
             let id = self.new_inode(Inode::directory(mode, now));
-            self.name_new(id, parent, place.names[at], mode, now);
+            self.link_new_inode(id, parent, place.names[at], mode, now);
             parent = id;
         }
         parent
@@ -299,7 +324,7 @@ impl Metadata {
     }
 
     /// Gives an inode its first name, and the owner, group and access control lists of the directory.
-    fn name_new(&mut self, id: FileId, parent: FileId, name: &[u8], mode: u16, now: i64) {
+    fn link_new_inode(&mut self, id: FileId, parent: FileId, name: &[u8], mode: u16, now: i64) {
         let (mut inode, above) = (self.tree.inodes()[&id].clone(), &self.tree.inodes()[&parent]);
         inode.mtime_ns = now;
         inode.set_mode(mode);
@@ -310,7 +335,7 @@ impl Metadata {
         self.tree.change(id, |inode| inode.set_origin(Origin::Put));
     }
 
-    fn move_key(&mut self, file: FileId, from: &Place, parent: FileId, name: &[u8], now: i64) {
+    fn move_key(&mut self, file: FileId, from: &ResolvedKey, parent: FileId, name: &[u8], now: i64) {
         let (old_parent, old_name) = from.entry();
         self.change_keys(old_parent, |state| _ = state.tree.unlink(old_parent, old_name, now));
         self.change_keys(parent, |state| state.tree.link(parent, name.to_vec(), file, now));
@@ -318,7 +343,7 @@ impl Metadata {
     }
 
     /// Validates the attributes of a put, and sorts them. `of` is the inode that gets them, if it exists.
-    fn attributes_after(&self, of: Option<FileId>, attributes: &Attributes) -> Answer<Attributes> {
+    fn validated_attributes(&self, of: Option<FileId>, attributes: &Attributes) -> Answer<Attributes> {
         for (name, value) in attributes {
             let is_name =
                 name.starts_with(ATTRIBUTE_PREFIX) && name.len() <= NAME_BYTES_MAX && !name.contains(&0);
@@ -333,7 +358,12 @@ impl Metadata {
     }
 
     /// Replaces an object's content tag and its `user.s3.*` attributes.
-    pub(super) fn describe(&mut self, id: FileId, attributes: Attributes, tag: Option<ContentTag>) {
+    pub(super) fn set_object_metadata(
+        &mut self,
+        id: FileId,
+        attributes: Attributes,
+        tag: Option<ContentTag>,
+    ) {
         self.tree.set_tag(id, tag);
         if attributes.is_empty() && !self.tree.has_xattrs(id) {
             return;
@@ -348,11 +378,17 @@ impl Metadata {
 
     /// Replaces the tag and attributes of an existing object, and advances its version even if the clock
     /// stands still.
-    fn describe_anew(&mut self, id: FileId, attributes: Attributes, tag: Option<ContentTag>, now: i64) {
+    fn update_object_metadata(
+        &mut self,
+        id: FileId,
+        attributes: Attributes,
+        tag: Option<ContentTag>,
+        now: i64,
+    ) {
         self.tree.touch(id, now, now.max(self.tree.inodes()[&id].ctime_ns.saturating_add(1)));
         if self.tree.is_directory(id) {
             self.tree.change(id, |inode| inode.set_origin(Origin::Key));
         }
-        self.describe(id, attributes, tag);
+        self.set_object_metadata(id, attributes, tag);
     }
 }

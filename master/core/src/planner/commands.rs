@@ -18,15 +18,15 @@ impl Step {
             && target_v13(state, handle, *from) != Some(*target)
         {
             // The chunk would go to a store that is no emptier, and move on for ever.
-            return Err(Reason::NoRoom);
+            return Err(Reason::NoSpace);
         }
-        self.checked(state, handle).map_err(|refusal| match refusal.code {
+        self.checked_command(state, handle).map_err(|refusal| match refusal.code {
             Code::Busy => Reason::Busy,
             code => Reason::Refused(code),
         })
     }
 
-    fn checked(self, state: &Metadata, handle: ChunkHandle) -> Answer<Command> {
+    fn checked_command(self, state: &Metadata, handle: ChunkHandle) -> Answer<Command> {
         let epoch = state.chunks.find(handle)?.epoch;
         Ok(match self {
             Step::Remove(remove) => Command::Reconfigure { handle, epoch, remove, primary: None },
@@ -76,6 +76,7 @@ fn target_v13(state: &Metadata, handle: ChunkHandle, from: StoreId) -> Option<St
         return Some(from);
     }
     let others: Vec<StoreId> = members.iter().copied().filter(|id| *id != from).collect();
-    let wish = PlacementRequest { replicas: 1, chunk_bytes: chunk.length, label, near: "", salt: handle.0 };
-    place_one(state, &wish, members, &others, &[], &BTreeSet::new())
+    let request =
+        PlacementRequest { replicas: 1, chunk_bytes: chunk.length, label, near: "", salt: handle.0 };
+    place_one(state, &request, members, &others, &[], &BTreeSet::new())
 }

@@ -5,9 +5,9 @@
 //! there are few lists of strips, and the simultaneous loss of any three stores rarely hits one of them.
 
 use super::targets::{Purpose, REBUILDS_MAX};
-pub(crate) use super::view::Fill;
+pub(crate) use super::view::FillLimit;
 use super::view::{Fit, Store};
-use super::{Case, Planner, Reason, Step};
+use super::{ChunkPlanner, Planner, Reason, Step};
 use crate::chunks::placement::mix;
 use common::limits::MIN_REPLICAS;
 use common::{ChunkHandle, ErasureCode, Mutant, StoreId};
@@ -17,23 +17,23 @@ const DECODES_MAX: usize = 8;
 
 /// Why no stores can be chosen for a conversion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Lack {
+pub(crate) enum Shortage {
     Servers,
     Racks,
     /// The stores have to finish other jobs first.
-    Turn,
+    Busy,
 }
 
 /// The stores that may have space for a replica or strip, best first.
 struct Candidates<'a>(Vec<(StoreId, &'a Store, Fit)>);
 
 impl<'a> Candidates<'a> {
-    fn new(case: Case<'a>, salt: u64, fit: impl Fn(&Store) -> Fit) -> Candidates<'a> {
+    fn new(case: ChunkPlanner<'a>, salt: u64, fit: impl Fn(&Store) -> Fit) -> Candidates<'a> {
         let is_able = |(id, store): &(StoreId, &Store)| {
             store.is_in_service() && store.knows_strips && case.is_in_label(*id)
         };
-        let able = case.stores.all().filter(is_able).map(|(id, store)| (id, store, fit(store)));
-        let mut stores: Vec<_> = able.filter(|(.., fit)| *fit != Fit::No).collect();
+        let strip_capable = case.stores.all().filter(is_able).map(|(id, store)| (id, store, fit(store)));
+        let mut stores: Vec<_> = strip_capable.filter(|(.., fit)| *fit != Fit::No).collect();
         stores.sort_by_key(|(id, store, fit)| {
             (store.is_suspected, *fit, case.stores.is_above_average(store), mix(salt, *id))
         });
@@ -57,9 +57,9 @@ impl<'a> Candidates<'a> {
     }
 
     /// The candidates' ids, if all of them have space and are idle.
-    fn ready(self, is_idle: impl Fn(&Store) -> bool) -> Result<Vec<StoreId>, Lack> {
+    fn ready(self, is_idle: impl Fn(&Store) -> bool) -> Result<Vec<StoreId>, Shortage> {
         let ready =
-            |(id, store, fit)| if fit == Fit::Yes && is_idle(store) { Ok(id) } else { Err(Lack::Turn) };
+            |(id, store, fit)| if fit == Fit::Yes && is_idle(store) { Ok(id) } else { Err(Shortage::Busy) };
         self.0.into_iter().map(ready).collect()
     }
 }
@@ -71,13 +71,13 @@ impl Planner<'_> {
         self,
         handle: ChunkHandle,
         code: ErasureCode,
-    ) -> Result<Vec<StoreId>, Lack> {
+    ) -> Result<Vec<StoreId>, Shortage> {
         let case = self.case(handle).expect("the chunk exists");
         let (bytes, count) = (code.strip_bytes(case.chunk.length as u32).into(), code.strips());
         // Replicas in two racks survive the loss of one, so strips must do that, too.
         let rack_max = if self.stores.racks_in_use(case.label) > 1 { code.parity() } else { count };
-        let mut lack = Lack::Servers;
-        for fill in [Fill::Ordinary, Fill::Reserve] {
+        let mut lack = Shortage::Servers;
+        for fill in [FillLimit::Ordinary, FillLimit::Reserve] {
             let fit = |store: &Store| if store.is_suspected { Fit::No } else { store.fit(bytes, fill) };
             let candidates = Candidates::new(case, case.chunk.set.into(), fit);
             let chosen = candidates.choose(count, [rack_max]);
@@ -85,15 +85,19 @@ impl Planner<'_> {
                 return chosen.ready(|_| true);
             }
             if candidates.choose(count, [count]).0.len() == count {
-                lack = Lack::Racks;
+                lack = Shortage::Racks;
             }
         }
         Err(lack)
     }
 
-    /// The stores for the replicas of a coded chunk. With `Fill::Spare`, they survive as many losses as the strips, or as the
+    /// The stores for the replicas of a coded chunk. With `FillLimit::Spare`, they survive as many losses as the strips, or as the
     /// policy asks. Otherwise a writer or a repair waits, and fewer will do, as for a new chunk.
-    pub(crate) fn stores_for_replicas(self, handle: ChunkHandle, fill: Fill) -> Result<Vec<StoreId>, Lack> {
+    pub(crate) fn stores_for_replicas(
+        self,
+        handle: ChunkHandle,
+        fill: FillLimit,
+    ) -> Result<Vec<StoreId>, Shortage> {
         replicas_of(self.case(handle).expect("the chunk exists"), fill)
     }
 
@@ -101,7 +105,7 @@ impl Planner<'_> {
     pub(crate) fn store_for_damaged_strip(self, handle: ChunkHandle, position: usize) -> Option<StoreId> {
         let case = self.case(handle)?;
         let own = case.holders.stores()[position];
-        if self.stores[own].fit(case.bytes(), Fill::Ordinary) == Fit::No {
+        if self.stores[own].fit(case.bytes(), FillLimit::Ordinary) == Fit::No {
             match case.replace(Purpose::Repair, |id| id == own, 0) {
                 Ok(Step::Rebuild { target, .. }) => return Some(target),
                 Err(Reason::Busy) => return None,
@@ -119,7 +123,7 @@ impl Planner<'_> {
     }
 }
 
-pub(super) fn replicas_of(case: Case, fill: Fill) -> Result<Vec<StoreId>, Lack> {
+pub(super) fn replicas_of(case: ChunkPlanner, fill: FillLimit) -> Result<Vec<StoreId>, Shortage> {
     let coding = case.state.chunks.coding(case.handle).expect("it is coded");
     let want = usize::from(coding.replicas);
     // Seed with a store id, not the set number: sets are never deleted, and each conversion back and forth
@@ -127,14 +131,14 @@ pub(super) fn replicas_of(case: Case, fill: Fill) -> Result<Vec<StoreId>, Lack> 
     let salt = case.holders.stores()[0].0.into();
     let chosen =
         Candidates::new(case, salt, |store| store.fit(coding.length.into(), fill)).choose(want, 1..=want);
-    let is_optional = fill == Fill::Spare && !Mutant::DecodedThin.on();
+    let is_optional = fill == FillLimit::Spare && !Mutant::DecodedThin.on();
     if chosen.0.len() < want.min(if is_optional { case.holders.want() } else { MIN_REPLICAS }) {
-        return Err(Lack::Servers);
+        return Err(Shortage::Servers);
     }
     let can_survive_rack = want > 1 && case.stores.racks_in_use(case.label) > 1;
     let share_rack = chosen.0.iter().all(|(_, store, _)| store.rack == chosen.0[0].1.rack);
     if is_optional && can_survive_rack && share_rack && case.spread(case.members()).fatal_racks > 1 {
-        return Err(Lack::Racks);
+        return Err(Shortage::Racks);
     }
     chosen.ready(|store| store.decodes < DECODES_MAX)
 }

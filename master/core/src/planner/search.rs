@@ -49,33 +49,33 @@ impl Planner<'_> {
 
     fn flaw_of_set(self, of: SetAndWant) -> Option<Flaw> {
         let flaw = flaws_of_set(self.state.chunks.holders_of(of), self.stores).next();
-        flaw.or_else(|| self.has_open_rack(of).then_some(Flaw::Crowded))
+        flaw.or_else(|| self.has_underused_rack(of).then_some(Flaw::Crowded))
     }
 
     /// Whether a replica set is crowded although an underused rack has space. This assumes the label of the
     /// set's first chunk; `walk` finds chunks with other labels.
-    fn has_open_rack(self, of: SetAndWant) -> bool {
+    fn has_underused_rack(self, of: SetAndWant) -> bool {
         let holders = self.state.chunks.holders_of(of);
         let spread = Spread::of(holders, holders.stores().iter().map(|id| &self.stores[*id]));
         let in_rack = |rack| holders.stores().iter().filter(|id| self.stores[**id].rack == rack).count();
         let has_rack = |label| self.stores.open_racks(label).any(|rack| in_rack(rack) < rack_max(holders));
-        let can_be_wider = |label| spread.can_be_wider(|| has_rack(label));
-        can_be_wider("")
+        let can_improve = |label| spread.can_improve(|| has_rack(label));
+        can_improve("")
             && self
-                .first_of(of)
+                .first_chunk_of(of)
                 .and_then(|first| self.case(first))
-                .is_some_and(|case| can_be_wider(case.label))
+                .is_some_and(|case| can_improve(case.label))
     }
 
-    pub(super) fn first_of(self, of: SetAndWant) -> Option<ChunkHandle> {
+    pub(super) fn first_chunk_of(self, of: SetAndWant) -> Option<ChunkHandle> {
         self.state.chunks.index().after(of, ChunkHandle::HOLE).next()
     }
 
     /// Whether some store can take a replica or strip of the first chunk of a crowded set.
     fn can_spread(self, of: SetAndWant) -> bool {
-        self.first_of(of).is_some_and(|first| match self.plan(first, 0) {
+        self.first_chunk_of(of).is_some_and(|first| match self.plan(first, 0) {
             Plan::Step(flaw, _) => flaw == Flaw::Crowded,
-            Plan::Blocked(flaw, reason) => flaw == Flaw::Crowded && reason.is_brief(),
+            Plan::Blocked(flaw, reason) => flaw == Flaw::Crowded && reason.is_transient(),
             Plan::Fine => false,
         })
     }
@@ -83,7 +83,7 @@ impl Planner<'_> {
     /// The number of chunks with too many replicas or strips on one server or rack, although another has
     /// space. With many such sets, the first ones serve as a sample.
     pub fn crowded_chunks(self) -> u64 {
-        let mut sets = self.state.chunks.index().counts().filter(|(of, _)| self.has_open_rack(*of));
+        let mut sets = self.state.chunks.index().counts().filter(|(of, _)| self.has_underused_rack(*of));
         let planned = sets.by_ref().take(PLANNED_SETS_MAX).filter(|(of, _)| self.can_spread(*of));
         match planned.map(|(_, chunks)| chunks).sum::<u64>() {
             0 => 0,
@@ -107,7 +107,7 @@ impl Planner<'_> {
                 .any(|policy| policy.label.as_ref().is_some_and(|label| !label.is_empty()));
         let is_uneven = self.stores.all().any(|(id, _)| self.stores.is_much_fuller(id, ""));
         // A store may have space for some chunks of a crowded set, but not for its first one.
-        let is_crowded = || self.state.chunks.index().counts().any(|(of, _)| self.has_open_rack(of));
+        let is_crowded = || self.state.chunks.index().counts().any(|(of, _)| self.has_underused_rack(of));
         let limit = if has_labels || is_uneven || is_crowded() { limit } else { 0 };
         let (mut found, mut last) = (vec![], after);
         for (handle, chunk) in self.state.chunks.after(after).take(limit) {

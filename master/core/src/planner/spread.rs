@@ -42,15 +42,15 @@ impl Spread {
         let (servers, racks) = (servers.sizes(), racks.sizes());
         let beyond = |sizes: &[usize], most| sizes.iter().map(|size| size.saturating_sub(most)).sum();
         Spread {
-            fatal_servers: fatal(servers, needed),
-            fatal_racks: fatal(racks, needed),
+            fatal_servers: fatal_losses(servers, needed),
+            fatal_racks: fatal_losses(racks, needed),
             crowding: Crowding { on_servers: beyond(servers, 1), in_racks: beyond(racks, rack_max(holders)) },
             racks: racks.len(),
         }
     }
 
     /// Whether the chunk would be less crowded on other stores. `has_rack` says whether some rack may get more of it.
-    pub fn can_be_wider(self, has_rack: impl FnOnce() -> bool) -> bool {
+    pub fn can_improve(self, has_rack: impl FnOnce() -> bool) -> bool {
         self.crowding.on_servers > 0 || self.crowding.in_racks > 0 && has_rack()
     }
 
@@ -88,6 +88,6 @@ impl Groups {
 }
 
 /// The fewest groups whose loss leaves fewer than `needed` stores. `sizes` is sorted, largest first.
-fn fatal(sizes: &[usize], needed: usize) -> usize {
+fn fatal_losses(sizes: &[usize], needed: usize) -> usize {
     (0..sizes.len()).take_while(|lost| sizes[*lost..].iter().sum::<usize>() >= needed).count()
 }

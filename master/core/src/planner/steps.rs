@@ -2,13 +2,13 @@
 //! happen first.
 
 use super::targets::Purpose;
-use super::view::Fill;
-use super::{Case, Flaw, Reason, Step, forms};
+use super::view::FillLimit;
+use super::{ChunkPlanner, Flaw, Reason, Step, forms};
 use crate::Holders;
 use common::{Code, StoreId};
 use std::cmp::Reverse;
 
-impl Case<'_> {
+impl ChunkPlanner<'_> {
     pub(super) fn step(self, flaw: Flaw, salt: u64) -> Result<Step, Reason> {
         let is_coded = matches!(self.holders, Holders::Strips { .. });
         if self.state.is_lost(self.handle) {
@@ -21,13 +21,13 @@ impl Case<'_> {
         // job.
         let yields = is_coded || flaw >= Flaw::Crowded;
         if self.state.repair(self.handle).is_some() || yields && self.state.jobs.contains_key(&self.handle) {
-            return Err(Reason::Begun);
+            return Err(Reason::InProgress);
         }
         let is_drained = |id| self.stores[id].is_drained;
         match flaw {
-            Flaw::Missing { .. } | Flaw::Unreadable if is_coded => self.mend_strips(salt),
-            Flaw::Missing { .. } | Flaw::Unreadable => self.mend_replicas(salt),
-            Flaw::Surplus => self.drop_one(),
+            Flaw::Missing { .. } | Flaw::Unreadable if is_coded => self.repair_strips(salt),
+            Flaw::Missing { .. } | Flaw::Unreadable => self.repair_replicas(salt),
+            Flaw::Surplus => self.remove_surplus(),
             Flaw::Draining if is_coded => self.rebuild(Purpose::Drain, is_drained, salt),
             Flaw::Draining => self.move_one(Purpose::Drain, is_drained, salt),
             Flaw::Crowded => self.move_one(Purpose::Spread, |_| true, salt),
@@ -54,16 +54,16 @@ impl Case<'_> {
     }
 
     /// Dead replicas leave first, and then a new one is added. One that is down, but does not count as dead, is waited for.
-    fn mend_replicas(self, salt: u64) -> Result<Step, Reason> {
+    fn repair_replicas(self, salt: u64) -> Result<Step, Reason> {
         let dead: Vec<StoreId> = self.members().filter(|id| self.stores[*id].is_dead).collect();
         if !dead.is_empty() {
             return match self.state.may_remove(self.handle, &dead) {
                 Ok(()) => Ok(Step::Remove(dead)),
-                Err(_) => self.mend_frozen(salt),
+                Err(_) => self.repair_frozen(salt),
             };
         }
         if self.holders.stores().len() > self.holders.want() {
-            return self.drop_one();
+            return self.remove_surplus();
         }
         if let Some(marked) = self.marked() {
             return self.move_one(Purpose::Repair, |id| id == marked, salt);
@@ -81,7 +81,7 @@ impl Case<'_> {
 
     /// Too few replicas are live to remove the dead ones. A live one has every acknowledged write, so it is copied, and the
     /// copy replaces a dead one.
-    fn mend_frozen(self, salt: u64) -> Result<Step, Reason> {
+    fn repair_frozen(self, salt: u64) -> Result<Step, Reason> {
         if !self.state.is_frozen(self.chunk) {
             return Err(Reason::Refused(Code::Frozen));
         }
@@ -92,7 +92,7 @@ impl Case<'_> {
     }
 
     /// Removes the replica that the chunk needs least.
-    fn drop_one(self) -> Result<Step, Reason> {
+    fn remove_surplus(self) -> Result<Step, Reason> {
         let others = |gone: StoreId| self.members().filter(move |id| *id != gone);
         let leaves_enough =
             |gone: &StoreId| others(*gone).filter(|id| self.stores[*id].is_up).count() >= self.holders.want();
@@ -114,7 +114,7 @@ impl Case<'_> {
 
     /// Rebuilds one missing strip. A rebuild reads the whole chunk, and a strip is valid again as soon as its
     /// store returns, so the planner waits longer for a strip than for a replica.
-    fn mend_strips(self, salt: u64) -> Result<Step, Reason> {
+    fn repair_strips(self, salt: u64) -> Result<Step, Reason> {
         let can_spare_one = self.holders.live(|id| self.stores[id].is_up) > 1;
         let is_missing =
             |id| if can_spare_one { self.stores[id].is_long_dead } else { self.stores[id].is_dead };
@@ -141,7 +141,7 @@ impl Case<'_> {
         // can do without that block.
         if self.stores.is_damaged(self.handle)
             && self.members().all(|id| self.stores[id].is_up || self.stores[id].is_lost)
-            && let Ok(stores) = forms::replicas_of(self, Fill::Ordinary)
+            && let Ok(stores) = forms::replicas_of(self, FillLimit::Ordinary)
         {
             return Ok(Step::Decode(stores));
         }

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 /// The effect of stopping one chunkserver.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Absence {
+pub(crate) struct StopImpact {
     /// Number of chunks with a replica or strip on the server.
     pub chunks: u64,
     /// The number of chunks that would have too few live replicas or strips.
@@ -25,7 +25,11 @@ impl Planner<'_> {
     /// The effect of stopping `server`. `is_reliable` selects the stores that will be live meanwhile. The
     /// server itself counts as up: its stores may lack their leases only briefly, as after an election. The
     /// cost is linear in the number of replica sets.
-    pub(crate) fn without(self, server: ServerId, is_reliable: impl Fn(StoreId) -> bool) -> Absence {
+    pub(crate) fn impact_of_stopping(
+        self,
+        server: ServerId,
+        is_reliable: impl Fn(StoreId) -> bool,
+    ) -> StopImpact {
         let Planner { state, stores } = self;
         let is_own = |id: StoreId| stores[id].server == server;
         let stays = |id: StoreId| !is_own(id) && is_reliable(id);
@@ -34,19 +38,19 @@ impl Planner<'_> {
         };
         let (others, staying) = (servers_of(&|id| !is_own(id)), servers_of(&stays));
         let takes_new_chunks = state.stores.in_use().any(|(id, _)| is_own(id));
-        let mut absence = Absence::default();
+        let mut impact = StopImpact::default();
         if takes_new_chunks && staying.len() < MIN_REPLICAS.min(others.len()) {
-            absence.awaited = &others - &staying;
+            impact.awaited = &others - &staying;
         }
         for (set, chunks) in state.chunks.index().counts() {
             let holders = state.chunks.holders_of(set);
             let Some(own) = holders.stores().iter().find(|id| is_own(**id)) else { continue };
-            absence.chunks += chunks;
+            impact.chunks += chunks;
             let left = holders.live(stays);
             if left >= MIN_REPLICAS.min(holders.want()) {
                 continue;
             }
-            absence.at_risk += chunks;
+            impact.at_risk += chunks;
             let at_best = match holders {
                 Holders::Replicas { want, .. } => {
                     others.len().min(want - usize::from(!stores[*own].is_drained))
@@ -54,24 +58,24 @@ impl Planner<'_> {
                 Holders::Strips { .. } => holders.live(|id| !is_own(id)),
             };
             let may_return = |id: StoreId| !is_own(id) && !stores[id].is_lost;
-            let can_get_more = || staying != others || self.can_be_mended(set);
-            if left < holders.live(may_return) || !absence.is_avoidable && left < at_best && can_get_more() {
-                absence.is_avoidable = true;
+            let can_get_more = || staying != others || self.can_be_repaired(set);
+            if left < holders.live(may_return) || !impact.is_avoidable && left < at_best && can_get_more() {
+                impact.is_avoidable = true;
                 let away = holders.stores().iter().filter(|id| may_return(**id) && !stays(**id));
-                absence.awaited.extend(away.map(|id| stores[*id].server));
+                impact.awaited.extend(away.map(|id| stores[*id].server));
             }
         }
-        absence
+        impact
     }
 
     /// False if the chunks of a set are lost, or no store has space for them.
-    fn can_be_mended(self, set: SetAndWant) -> bool {
-        use Reason::{FewStrips, NoRack, NoRoom, NoServerForStrip, Refused};
+    fn can_be_repaired(self, set: SetAndWant) -> bool {
+        use Reason::{FewStrips, NoRack, NoServerForStrip, NoSpace, Refused};
         !matches!(
-            self.first_of(set).map(|first| self.plan(first, 0)),
+            self.first_chunk_of(set).map(|first| self.plan(first, 0)),
             Some(Plan::Blocked(
                 _,
-                FewStrips | NoServerForStrip | NoRoom | NoRack | Refused(Code::NoServers | Code::Lost)
+                FewStrips | NoServerForStrip | NoSpace | NoRack | Refused(Code::NoServers | Code::Lost)
             ))
         )
     }

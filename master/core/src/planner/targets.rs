@@ -1,8 +1,8 @@
 //! Chooses the store for one replica or strip, and the one that it replaces.
 
 use super::spread::{Crowding, Spread};
-use super::view::{BALANCED_SHARE, Fill, Fit, SIMILAR_SHARE, Store};
-use super::{Case, Reason, Step};
+use super::view::{BALANCED_SHARE, FillLimit, Fit, SIMILAR_SHARE, Store};
+use super::{ChunkPlanner, Reason, Step};
 use crate::Holders;
 use crate::chunks::placement::mix;
 use common::limits::{COPIES_FROM_STORE_MAX, COPIES_TO_STORE_MAX, MIN_REPLICAS};
@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 /// Maximum number of strips that are rebuilt on a store at a time.
 pub(super) const REBUILDS_MAX: usize = 4;
 /// The number of a store's concurrent copies that non-urgent moves leave free for repairs.
-const KEPT_FOR_REPAIRS: usize = 4;
+const COPIES_RESERVED_FOR_REPAIRS: usize = 4;
 
 /// Why a target store is needed, which decides the placement rules that may be relaxed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,11 +64,11 @@ struct Outcome {
 /// The spread of a chunk among the stores that are up, and among those that are not dead. A store that has just gone down
 /// may return or not, so a step must be safe in both cases.
 type Spreads = [Spread; 2];
-const PRESENT: [fn(&Store) -> bool; 2] = [|store| store.is_up, |store| !store.is_dead];
+const PRESENCE_FILTERS: [fn(&Store) -> bool; 2] = [|store| store.is_up, |store| !store.is_dead];
 
 /// A search for the best store.
 struct Search<'a> {
-    case: Case<'a>,
+    case: ChunkPlanner<'a>,
     purpose: Purpose,
     salt: u64,
     bytes: u64,
@@ -79,7 +79,7 @@ struct Search<'a> {
     lacks_rack: bool,
 }
 
-impl Case<'_> {
+impl ChunkPlanner<'_> {
     /// The step that adds a replica.
     pub(super) fn add(self, salt: u64) -> Result<Step, Reason> {
         let mut search = Search::new(self, Purpose::Repair, salt);
@@ -101,8 +101,9 @@ impl Case<'_> {
 }
 
 impl<'a> Search<'a> {
-    fn new(case: Case<'a>, purpose: Purpose, salt: u64) -> Search<'a> {
-        let before = PRESENT.map(|counts| case.spread(case.members().filter(|id| counts(&case.stores[*id]))));
+    fn new(case: ChunkPlanner<'a>, purpose: Purpose, salt: u64) -> Search<'a> {
+        let before =
+            PRESENCE_FILTERS.map(|counts| case.spread(case.members().filter(|id| counts(&case.stores[*id]))));
         let (salt, old_copies) = match case.holders {
             Holders::Replicas { .. } => (salt, case.state.removals.old_copies_of(case.handle)),
             Holders::Strips { .. } => (case.chunk.set.into(), vec![]),
@@ -163,9 +164,9 @@ impl<'a> Search<'a> {
         let is_allowed = match self.purpose {
             // A store with an old copy mostly needs no more space, so it may count on its reserve. It may need all the
             // space, though: an aborted copy is an old copy, too.
-            Purpose::Repair => match store.fit(self.bytes, Fill::Ordinary) {
+            Purpose::Repair => match store.fit(self.bytes, FillLimit::Ordinary) {
                 Fit::Perhaps if self.old_copies.contains(&id) => {
-                    return store.fit(self.bytes, Fill::Reserve).min(Fit::Perhaps);
+                    return store.fit(self.bytes, FillLimit::Reserve).min(Fit::Perhaps);
                 }
                 fit => return fit,
             },
@@ -179,7 +180,7 @@ impl<'a> Search<'a> {
                     && !store.is_suspected
             }),
         };
-        if is_allowed { store.fit(self.bytes, Fill::Spare) } else { Fit::No }
+        if is_allowed { store.fit(self.bytes, FillLimit::Spare) } else { Fit::No }
     }
 
     fn outcome(&self, others: &[StoreId], target: StoreId) -> Outcome {
@@ -189,7 +190,7 @@ impl<'a> Search<'a> {
         };
         let staying = with(|store| !store.is_dead && !store.is_drained);
         let crowding = [staying.crowding, with(|store| !store.is_lost).crowding];
-        Outcome { spreads: PRESENT.map(with), crowding }
+        Outcome { spreads: PRESENCE_FILTERS.map(with), crowding }
     }
 
     /// Whether the purpose allows a step that changes the spread in this way.
@@ -229,8 +230,11 @@ impl<'a> Search<'a> {
     }
 
     fn is_busy(&self, target: &Store) -> bool {
-        let kept =
-            if matches!(self.purpose, Purpose::Label | Purpose::Balance) { KEPT_FOR_REPAIRS } else { 0 };
+        let kept = if matches!(self.purpose, Purpose::Label | Purpose::Balance) {
+            COPIES_RESERVED_FOR_REPAIRS
+        } else {
+            0
+        };
         match self.is_coded() {
             true => target.rebuilds >= REBUILDS_MAX,
             false => {
@@ -247,8 +251,8 @@ impl<'a> Search<'a> {
                 Purpose::Repair if self.is_coded() => Reason::NoServerForStrip,
                 Purpose::Repair => Reason::Refused(Code::NoServers),
                 _ if self.lacks_rack => Reason::NoRack,
-                Purpose::Label => Reason::NoRoomInLabel,
-                _ => Reason::NoRoom,
+                Purpose::Label => Reason::NoSpaceInLabel,
+                _ => Reason::NoSpace,
             });
         };
         if rank.fit == Fit::Perhaps || self.is_busy(&case.stores[target]) {
@@ -268,8 +272,8 @@ impl<'a> Search<'a> {
                     && case.stores.can_swap() =>
             {
                 let others = case.members().filter(|id| Some(*id) != leaves && case.stores[*id].is_up);
-                let doubts = |id: &StoreId| (case.stores[*id].is_suspected, case.stores[*id].is_drained);
-                others.min_by_key(doubts).map(Step::Lead).ok_or(Reason::Refused(Code::NoServers))
+                let drawbacks = |id: &StoreId| (case.stores[*id].is_suspected, case.stores[*id].is_drained);
+                others.min_by_key(drawbacks).map(Step::Lead).ok_or(Reason::Refused(Code::NoServers))
             }
             false => Ok(Step::Copy { target, replaces: leaves }),
         }

@@ -6,9 +6,9 @@ use common::{ChunkHandle, Epoch, Mutant, Span, StoreId, Time};
 use std::collections::{BTreeMap, VecDeque};
 
 /// The delay with which a change of a store's usage reaches the masters.
-const REPORTED_AFTER: Span = Span::from_ms(5000);
+const REPORT_DELAY: Span = Span::from_ms(5000);
 /// Moves that end within this time are added up, so that the memory does not grow with their number.
-const ENDED_TOGETHER: Span = Span::from_ms(1000);
+const BUCKET_SPAN: Span = Span::from_ms(1000);
 
 /// By how much the use of a store may differ from its last report, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -48,10 +48,9 @@ impl Traffic {
     /// Records the transfers that have begun or finished since the last call.
     pub fn observe(&mut self, now: Time, state: &Metadata) {
         let before = std::mem::replace(&mut self.running, Traffic::of(state).running);
-        self.ended
-            .retain(|(at, _)| now < *at + ENDED_TOGETHER + REPORTED_AFTER && !Mutant::TrafficForgotten.on());
+        self.ended.retain(|(at, _)| now < *at + BUCKET_SPAN + REPORT_DELAY && !Mutant::TrafficForgotten.on());
         for (_, transfer) in before.into_iter().filter(|(key, _)| !self.running.contains_key(key)) {
-            if self.ended.back().is_none_or(|(at, _)| now >= *at + ENDED_TOGETHER) {
+            if self.ended.back().is_none_or(|(at, _)| now >= *at + BUCKET_SPAN) {
                 self.ended.push_back((now, BTreeMap::new()));
             }
             add(&mut self.ended.back_mut().expect("it was just added").1, transfer);
@@ -67,14 +66,14 @@ impl Traffic {
 }
 
 /// The bytes of one replica or strip of a chunk.
-pub(super) fn bytes_on_each(state: &Metadata, handle: ChunkHandle, chunk: &Chunk) -> u64 {
+pub(super) fn bytes_per_store(state: &Metadata, handle: ChunkHandle, chunk: &Chunk) -> u64 {
     let coded = chunk.code().and_then(|code| Some(code.strip_bytes(state.chunks.coding(handle)?.length)));
     coded.map_or(chunk.length, u64::from)
 }
 
 fn of_job(state: &Metadata, handle: ChunkHandle, plan: &JobPlan) -> Transfer {
     let chunk = &state.chunks[&handle];
-    let (stores, each) = (state.chunks.holders(chunk).stores(), bytes_on_each(state, handle, chunk));
+    let (stores, each) = (state.chunks.holders(chunk).stores(), bytes_per_store(state, handle, chunk));
     let (left, built) = match *plan {
         JobPlan::Encode { code, .. } => (stores, code.strip_bytes(chunk.length as u32).into()),
         JobPlan::Rebuild { position, .. } => (&stores[position.into()..=position.into()], each),

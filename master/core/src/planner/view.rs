@@ -8,14 +8,14 @@ use common::{ChunkHandle, Feature, ServerId, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Shares of a store's capacity are counted in millionths.
-const WHOLE: u64 = 1_000_000;
+const FULL_SHARE: u64 = 1_000_000;
 /// Chunks move for the balance only between stores whose shares in use differ by at least this.
-pub(super) const BALANCED_SHARE: u64 = WHOLE / 10;
+pub(super) const BALANCED_SHARE: u64 = FULL_SHARE / 10;
 /// Stores whose utilization differs by less than this count as equally full. Coarse steps keep the number of
 /// distinct replica sets low.
-pub(super) const SIMILAR_SHARE: u64 = WHOLE / 50;
+pub(super) const SIMILAR_SHARE: u64 = FULL_SHARE / 50;
 /// Steps that free space in the end may fill a store up to this share.
-const RESERVE_SHARE: u64 = WHOLE / 100 * 98;
+const RESERVE_SHARE: u64 = FULL_SHARE / 100 * 98;
 
 /// What only the leader knows of the stores.
 #[derive(Clone, Debug, Default)]
@@ -26,7 +26,7 @@ pub struct KnownStores {
     /// Stores that have been down for so long that all their strips are rebuilt.
     pub long_dead: BTreeSet<StoreId>,
     /// Stores that support erasure coding.
-    pub able: BTreeSet<StoreId>,
+    pub strip_capable: BTreeSet<StoreId>,
     /// Chunks whose last coding job has failed recently.
     pub paused: BTreeSet<ChunkHandle>,
     /// Chunks in which a job has recently found a block that too many strips lack.
@@ -37,7 +37,7 @@ pub struct KnownStores {
 
 /// How full a step may make a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fill {
+pub(crate) enum FillLimit {
     /// Up to the threshold at which trash is deleted early (`CROWDED_PER_MILLE`).
     Spare,
     /// Up to the limit for new chunks: for missing replicas, and for blocked writers.
@@ -82,12 +82,12 @@ pub struct Store {
     /// Used bytes as last reported, and their lower and upper bounds given the transfers that the report may
     /// lack.
     used: u64,
-    least: u64,
-    most: u64,
+    used_min: u64,
+    used_max: u64,
 }
 
 /// A store that the masters have forgotten.
-static GONE: Store = Store {
+static FORGOTTEN_STORE: Store = Store {
     server: ServerId(u32::MAX),
     rack: u32::MAX,
     group: 0,
@@ -105,37 +105,37 @@ static GONE: Store = Store {
     decodes: 0,
     capacity: 0,
     used: 0,
-    least: 0,
-    most: 0,
+    used_min: 0,
+    used_max: 0,
 };
 
 impl Store {
     fn share(&self, bytes: u64) -> u64 {
-        ((bytes as f64 * WHOLE as f64 / self.capacity.max(1) as f64) as u64).min(2 * WHOLE)
+        ((bytes as f64 * FULL_SHARE as f64 / self.capacity.max(1) as f64) as u64).min(2 * FULL_SHARE)
     }
 
     /// A lower bound on the utilization after removing these bytes, in millionths.
     pub(super) fn share_without(&self, bytes: u64) -> u64 {
-        self.share(self.least.saturating_sub(bytes))
+        self.share(self.used_min.saturating_sub(bytes))
     }
 
     /// An upper bound on the utilization after adding these bytes, in millionths.
     pub(super) fn share_with(&self, bytes: u64) -> u64 {
-        self.share(self.most.saturating_add(bytes))
+        self.share(self.used_max.saturating_add(bytes))
     }
 
-    pub(super) fn fit(&self, bytes: u64, fill: Fill) -> Fit {
+    pub(super) fn fit(&self, bytes: u64, fill: FillLimit) -> Fit {
         let fits = |used: u64| match fill {
-            Fill::Spare => {
+            FillLimit::Spare => {
                 let uncrowded = self.capacity / 1000 * CROWDED_PER_MILLE;
                 // A small store is crowded when two chunks no longer fit. A tiny one always is, so it may be half full.
                 let reserve = (2 * CHUNK_BYTES_MAX).min(self.capacity / 2);
                 used.saturating_add(bytes) <= uncrowded.min(self.capacity - reserve)
             }
-            Fill::Ordinary => has_space(self.capacity, used, bytes),
-            Fill::Reserve => self.share(used.saturating_add(bytes)) <= RESERVE_SHARE,
+            FillLimit::Ordinary => has_space(self.capacity, used, bytes),
+            FillLimit::Reserve => self.share(used.saturating_add(bytes)) <= RESERVE_SHARE,
         };
-        match (fits(self.most), fits(self.used)) {
+        match (fits(self.used_max), fits(self.used)) {
             (true, _) => Fit::Yes,
             (false, true) => Fit::Perhaps,
             (false, false) => Fit::No,
@@ -148,8 +148,8 @@ impl Store {
     }
 
     /// Whether the store can be the target of a move that is not urgent.
-    fn is_open(&self) -> bool {
-        self.is_in_service() && !self.is_suspected && self.fit(0, Fill::Spare) != Fit::No
+    fn accepts_moves(&self) -> bool {
+        self.is_in_service() && !self.is_suspected && self.fit(0, FillLimit::Spare) != Fit::No
     }
 }
 
@@ -208,7 +208,7 @@ impl std::ops::Index<StoreId> for StoreView {
         // The ids count from 1, and mostly have no gaps.
         let guess = self.stores.get((id.0 as usize).wrapping_sub(1)).filter(|(found, _)| *found == id);
         let search = || self.stores.binary_search_by_key(&id, |(id, _)| *id).ok().map(|at| &self.stores[at]);
-        guess.or_else(search).map_or(&GONE, |(_, store)| store)
+        guess.or_else(search).map_or(&FORGOTTEN_STORE, |(_, store)| store)
     }
 }
 
@@ -236,18 +236,18 @@ impl StoreView {
                 // A store that counted as dead may have registered since.
                 is_dead: is_lost || !is_up && known.dead.contains(&id),
                 is_long_dead: is_lost || !is_up && known.long_dead.contains(&id),
-                knows_strips: known.able.contains(&id),
+                knows_strips: known.strip_capable.contains(&id),
                 recent: record.recent(state.clock_ns),
                 capacity: record.register.capacity,
                 used,
-                least: used.saturating_sub(flow.outgoing),
-                most: used.saturating_add(flow.incoming),
-                ..GONE
+                used_min: used.saturating_sub(flow.outgoing),
+                used_max: used.saturating_add(flow.incoming),
+                ..FORGOTTEN_STORE
             };
             let group = &mut racks[rack].groups[store.group];
             group.is_in_use |= !store.is_lost && !store.is_drained;
             group.emptiest =
-                group.emptiest.into_iter().chain(store.is_open().then(|| store.share_with(0))).min();
+                group.emptiest.into_iter().chain(store.accepts_moves().then(|| store.share_with(0))).min();
             stores.insert(id, store);
         }
         count_work(state, &mut stores);
@@ -256,7 +256,7 @@ impl StoreView {
         };
         let in_service = shares(Store::is_in_service).count().max(1) as u64;
         StoreView {
-            emptiest: shares(Store::is_open).min().unwrap_or(WHOLE),
+            emptiest: shares(Store::accepts_moves).min().unwrap_or(FULL_SHARE),
             average: shares(Store::is_in_service).sum::<u64>() / in_service,
             stores: stores.into_iter().collect(),
             racks,
@@ -268,10 +268,10 @@ impl StoreView {
         }
     }
 
-    /// A view in which only lost stores count as dead. `able` contains the stores that support erasure
+    /// A view in which only lost stores count as dead. `strip_capable` contains the stores that support erasure
     /// coding.
-    pub fn of(state: &Metadata, able: BTreeSet<StoreId>) -> StoreView {
-        StoreView::new(state, &KnownStores { able, ..KnownStores::default() }, &Traffic::of(state))
+    pub fn of(state: &Metadata, strip_capable: BTreeSet<StoreId>) -> StoreView {
+        StoreView::new(state, &KnownStores { strip_capable, ..KnownStores::default() }, &Traffic::of(state))
     }
 
     /// Whether no store has come, gone or become suspected since this was made.
@@ -295,8 +295,8 @@ impl StoreView {
 
     /// The numbers of the racks in which a label allows a store that is up and has space.
     pub(super) fn open_racks<'a>(&'a self, label: &'a str) -> impl Iterator<Item = u32> {
-        let is_open = |rack: &Rack| rack.within(label).any(|group| group.emptiest.is_some());
-        (0..).zip(&self.racks).filter_map(move |(number, rack)| is_open(rack).then_some(number))
+        let accepts_moves = |rack: &Rack| rack.within(label).any(|group| group.emptiest.is_some());
+        (0..).zip(&self.racks).filter_map(move |(number, rack)| accepts_moves(rack).then_some(number))
     }
 
     /// Whether some store within a label is so much emptier that chunks should move there, if their rules allow it.

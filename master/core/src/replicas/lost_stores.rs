@@ -48,8 +48,8 @@ impl Metadata {
             return 1;
         }
         let members = self.chunks.holders(chunk).replicas();
-        let hope = members.iter().filter(|m| !self.is_declared_lost(**m)).count();
-        MIN_REPLICAS.min(chunk.want as usize).min(hope.max(1))
+        let remaining = members.iter().filter(|m| !self.is_declared_lost(**m)).count();
+        MIN_REPLICAS.min(chunk.want as usize).min(remaining.max(1))
     }
 
     /// The effect of declaring a store lost, before or after that: how many of its chunks have other live

@@ -75,8 +75,8 @@ impl Metadata {
         if self.is_frozen(chunk) {
             staying.retain(|m| self.stores.is_up(*m));
         }
-        let room = (1..REPLICATION_MAX as usize).contains(&members.len());
-        let due = chunk.epoch == epoch && staying.len() < chunk.want as usize && room;
+        let can_grow = (1..REPLICATION_MAX as usize).contains(&members.len());
+        let due = chunk.epoch == epoch && staying.len() < chunk.want as usize && can_grow;
         require(due && self.repair(handle).is_none(), Code::RepairVoid, handle)?;
         let has_same_source =
             |(h, _): &(ChunkHandle, _)| self.chunks.get(h).is_some_and(|c| c.primary == chunk.primary);
@@ -85,8 +85,8 @@ impl Metadata {
         let old_copies: Vec<StoreId> = self.removals.old_copies_of(handle);
         let busy = self.repairs.busy_targets();
         let place = |label, busy: &BTreeSet<StoreId>| {
-            let wish = PlacementRequest { replicas: 1, chunk_bytes: chunk.length, label, near: "", salt };
-            place_one(self, &wish, members, &staying, &old_copies, busy)
+            let request = PlacementRequest { replicas: 1, chunk_bytes: chunk.length, label, near: "", salt };
+            place_one(self, &request, members, &staying, &old_copies, busy)
         };
         // If no store within the label can take the replica, not even a busy one later, another store is
         // better than none.

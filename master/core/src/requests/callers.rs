@@ -62,9 +62,9 @@ pub struct Limits {
 
 /// The paths that were rewritten for a limited client, each as a pair of new and original text.
 #[derive(Default)]
-pub(crate) struct Replaced(pub Vec<(String, String)>);
+pub(crate) struct RewrittenPaths(pub Vec<(String, String)>);
 
-impl Replaced {
+impl RewrittenPaths {
     /// Puts the client's original path back into a refusal.
     pub fn restore(&self, refusal: Refusal) -> Refusal {
         match self.0.iter().find(|(replaced, _)| *replaced == refusal.about) {
@@ -76,7 +76,7 @@ impl Replaced {
 
 /// The caller of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Asker {
+pub enum Requester {
     /// A client without delegations, or one whose id is unknown.
     Other,
     /// The client with this id for delegations.

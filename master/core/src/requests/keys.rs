@@ -1,34 +1,34 @@
 //! Lists the object keys that a put or deletion uses.
 
-use super::Use;
+use super::PathUse;
 use common::wire::objects::{DeleteObjects, Deletion, PutObject, Source, UPLOADS, names_of_key};
 
-/// Names below a bucket, and what a request does with the last one: `Enters`, `Creates`, `Removes` or
+/// Names below a bucket, and what a request does with the last one: `ReadsDirectory`, `Creates`, `Removes` or
 /// `RemovesTree`.
-pub(crate) type UsedKey<'a> = (Vec<&'a [u8]>, Use);
+pub(crate) type UsedKey<'a> = (Vec<&'a [u8]>, PathUse);
 
 /// Splits a key into its names. `None` for an invalid key, whose request is refused anyway.
-pub(crate) fn used(key: &[u8], how: Use) -> Option<UsedKey<'_>> {
+pub(crate) fn used(key: &[u8], how: PathUse) -> Option<UsedKey<'_>> {
     names_of_key(key).ok().map(|(names, _)| (names, how))
 }
 
 pub(crate) fn keys_of_put(put: &PutObject) -> impl Iterator<Item = UsedKey<'_>> {
     let source = match &put.source {
         Source::File { .. } | Source::Empty | Source::Present => None,
-        Source::Moved { from } => used(from, Use::Removes),
+        Source::Moved { from } => used(from, PathUse::Removes),
         Source::Parts { upload, .. } | Source::CopiedParts { upload, .. } => {
-            Some((names_of_upload(upload), Use::RemovesTree))
+            Some((names_of_upload(upload), PathUse::RemovesTree))
         }
     };
-    used(&put.key, Use::Creates).into_iter().chain(source)
+    used(&put.key, PathUse::Creates).into_iter().chain(source)
 }
 
 pub(crate) fn keys_of_deletions(request: &DeleteObjects) -> impl Iterator<Item = UsedKey<'_>> {
     request.deletions.iter().filter_map(|deletion| match deletion {
-        Deletion::Key { key, .. } => used(key, Use::Removes),
+        Deletion::Key { key, .. } => used(key, PathUse::Removes),
         Deletion::Unnamed(_) => None,
-        Deletion::Upload(upload) => Some((names_of_upload(upload), Use::RemovesTree)),
-        Deletion::EmptyDirectory(name) => used(name, Use::RemovesTree),
+        Deletion::Upload(upload) => Some((names_of_upload(upload), PathUse::RemovesTree)),
+        Deletion::EmptyDirectory(name) => used(name, PathUse::RemovesTree),
     })
 }
 

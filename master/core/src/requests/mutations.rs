@@ -1,7 +1,7 @@
 //! The descriptions of all changes. The match has no wildcard, so a new mutation must be described before it
 //! compiles.
 
-use super::{Answerer, Description, FileUse, Limited, Use};
+use super::{Answerer, Description, FileUse, Limited, PathUse};
 use crate::requests::keys::{keys_of_deletions, keys_of_put};
 use crate::{Metadata, Need};
 use common::fence::is_of_holder;
@@ -14,18 +14,18 @@ use common::wire::objects::{DELETIONS_MAX, KEY_BYTES_MAX, LEFT_OUT_MAX, Source};
 use common::{Feature, FileId};
 
 /// A change that limited clients may not send.
-fn unlimited<'a>(need: Need) -> Description<'a> {
+fn not_for_limited<'a>(need: Need) -> Description<'a> {
     Description::new(need, Answerer::Log)
 }
 
 /// A change by any client that may write.
 fn writer<'a>() -> Description<'a> {
-    unlimited(Need::Write).limited(Limited::Within)
+    not_for_limited(Need::Write).limited(Limited::Within)
 }
 
 /// A change by any client: of locks, or for files that it has open.
 fn reader<'a>() -> Description<'a> {
-    unlimited(Need::Read).limited(Limited::Within)
+    not_for_limited(Need::Read).limited(Limited::Within)
 }
 
 fn writes<'a>(file: &FileId) -> Description<'a> {
@@ -33,14 +33,14 @@ fn writes<'a>(file: &FileId) -> Description<'a> {
 }
 
 fn rename<'a>(from: &'a [u8], to: &'a [u8]) -> Description<'a> {
-    writer().path(from, Use::Moves).path(to, Use::Removes)
+    writer().path(from, PathUse::Moves).path(to, PathUse::Removes)
 }
 
 fn exchange<'a>(a: &'a [u8], b: &'a [u8]) -> Description<'a> {
-    writer().path(a, Use::Moves).path(b, Use::Moves).without_subject()
+    writer().path(a, PathUse::Moves).path(b, PathUse::Moves).without_subject()
 }
 
-fn unlink(path: &[u8], how: Use) -> Description<'_> {
+fn unlink(path: &[u8], how: PathUse) -> Description<'_> {
     writer().path(path, how).also_on_full_disk().without_subject()
 }
 
@@ -73,48 +73,53 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
         }
 
         // Names and attributes.
-        Mutation::Mkdir { path, parents, .. } => writer().path(path, Use::Ensures).parents(*parents),
+        Mutation::Mkdir { path, parents, .. } => {
+            writer().path(path, PathUse::CreatesIfMissing).parents(*parents)
+        }
         Mutation::Create { path, parents, near, .. } => {
-            writer().near(near).path(path, Use::Creates).parents(*parents)
+            writer().near(near).path(path, PathUse::Creates).parents(*parents)
         }
         Mutation::CreateUnnamed { like, near, .. } => {
-            writer().near(near).path(like, Use::Imitates).without_subject()
+            writer().near(near).path(like, PathUse::ReadsPolicy).without_subject()
         }
         Mutation::BeginPut { path, near, .. } => {
-            writer().since(Feature::Ledger).near(near).path(path, Use::Imitates).without_subject()
+            writer().since(Feature::Ledger).near(near).path(path, PathUse::ReadsPolicy).without_subject()
         }
         Mutation::Publish { file, path, parents, .. } => writer()
-            .path(path, Use::Creates)
+            .path(path, PathUse::Creates)
             .parents(*parents)
-            .file(*file, FileUse::Prepares)
+            .file(*file, FileUse::ChangesUncached)
             .limited(Limited::Mutation(Metadata::limit_publish))
-            .drops(|places| places.other_names()),
+            .invalidates(|places| places.add_other_names()),
         Mutation::Symlink { path, target, parents, .. } => {
-            writer().path(path, Use::Creates).parents(*parents).text(target, PATH_BYTES_MAX)
+            writer().path(path, PathUse::Creates).parents(*parents).text(target, PATH_BYTES_MAX)
         }
-        Mutation::MakeSpecial { path, .. } => writer().path(path, Use::Creates),
-        Mutation::Link { from, to } => writer().path(from, Use::Alters).path(to, Use::Creates),
+        Mutation::MakeSpecial { path, .. } => writer().path(path, PathUse::Creates),
+        Mutation::Link { from, to } => {
+            writer().path(from, PathUse::SetsAttributes).path(to, PathUse::Creates)
+        }
         Mutation::Rename { from, to, .. } => rename(from, to),
         Mutation::Replace { from, to } => rename(from, to).since(Feature::Replace),
         Mutation::Exchange { a, b } => exchange(a, b),
-        Mutation::Unlink { path, recursive: false, .. } => unlink(path, Use::Removes),
-        Mutation::Unlink { path, recursive: true, .. } => unlink(path, Use::RemovesTree),
+        Mutation::Unlink { path, recursive: false, .. } => unlink(path, PathUse::Removes),
+        Mutation::Unlink { path, recursive: true, .. } => unlink(path, PathUse::RemovesTree),
         Mutation::ByUser { change, .. } => match change {
             NameChange::Rename { from, to, .. } => rename(from, to).without_subject(),
             NameChange::Exchange { a, b } => exchange(a, b),
-            NameChange::Unlink { path, .. } => unlink(path, Use::Removes),
+            NameChange::Unlink { path, .. } => unlink(path, PathUse::Removes),
         },
         // The former path is not resolved, so it needs no check: `newest_trashed` only finds entries that a
         // limited client may see.
         Mutation::Undelete { path, to } => writer()
             .text(path, PATH_BYTES_MAX)
-            .path(to, Use::Creates)
+            .path(to, PathUse::Creates)
             .parents(true)
-            .drops(|places| places.trashed(path, to)),
-        Mutation::SetAttr { path, .. } => writer().path(path, Use::Alters),
+            .invalidates(|places| places.add_restored(path, to)),
+        Mutation::SetAttr { path, .. } => writer().path(path, PathUse::SetsAttributes),
         Mutation::SetXattr { path, name, value, .. } => {
             let is_long = value.as_ref().is_some_and(|value| value.len() > XATTR_VALUE_BYTES_MAX);
-            let how = if ACL_XATTRS.contains(&&name[..]) { Use::Guards } else { Use::Alters };
+            let how =
+                if ACL_XATTRS.contains(&&name[..]) { PathUse::SetsAcl } else { PathUse::SetsAttributes };
             writer().invalid_if(is_long, "value: at most 32 KiB").path(path, how).text(name, NAME_BYTES_MAX)
         }
 
@@ -133,7 +138,7 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
                 .invalid_if(left_out > LEFT_OUT_MAX, "at most 2000 parts can be left out")
                 .limited(Limited::Mutation(Metadata::limit_object_change))
                 .conflicts(|state, _| state.conflict_of_keys(&put.bucket, keys_of_put(put)))
-                .drops(|places| places.keys(&put.bucket, keys_of_put(put)))
+                .invalidates(|places| places.keys(&put.bucket, keys_of_put(put)))
         }
         Mutation::DeleteObjects(request) => writer()
             .since(Feature::Objects)
@@ -142,7 +147,7 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
             .also_on_full_disk()
             .limited(Limited::Mutation(Metadata::limit_object_change))
             .conflicts(|state, _| state.conflict_of_keys(&request.bucket, keys_of_deletions(request)))
-            .drops(|places| places.keys(&request.bucket, keys_of_deletions(request))),
+            .invalidates(|places| places.keys(&request.bucket, keys_of_deletions(request))),
 
         // The data of files. The chunks that `Empty` and `Punch` name only count if they belong to the file.
         Mutation::AddChunk { file, near, .. } => {
@@ -170,11 +175,15 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
         Mutation::KeepOrphans { files } => reader()
             .invalid_if(files.len() > ORPHANS_MAX, "at most 1000 files")
             .limited(Limited::Mutation(Metadata::limit_kept_orphans))
-            .drops(|places| places.orphans(files))
+            .invalidates(|places| places.add_orphans(files))
             .also_on_full_disk(),
         // Limited clients may not clone; they copy the data instead.
-        Mutation::BeginClone { file, .. } => unlimited(Need::Write).file(*file, FileUse::Prepares),
-        Mutation::EndClone { to, .. } => unlimited(Need::Write).drops(|places| places.cloned(*to)),
+        Mutation::BeginClone { file, .. } => {
+            not_for_limited(Need::Write).file(*file, FileUse::ChangesUncached)
+        }
+        Mutation::EndClone { to, .. } => {
+            not_for_limited(Need::Write).invalidates(|places| places.add_clone_target(*to))
+        }
 
         // Locks. A holder's id needs no access check: it is random, and only its client knows it.
         Mutation::BeginLocks { name, .. } => {
@@ -196,7 +205,7 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
             .invalid_if(is_of_holder(*last), "only administrators can fence a holder of locks")
             .since(Feature::Fences)
             .also_on_full_disk(),
-        Mutation::Evict { .. } => unlimited(Need::Admin).since(Feature::Fences).also_on_full_disk(),
+        Mutation::Evict { .. } => not_for_limited(Need::Admin).since(Feature::Fences).also_on_full_disk(),
 
         // Delegation requests are checked against the sender's delegations when they are applied.
         Mutation::Delegation(request) => {
@@ -204,16 +213,18 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
                 writer().since(Feature::Delegations).limited(Limited::Mutation(Metadata::limit_delegation));
             match request {
                 DelegationRequest::Begin { .. } | DelegationRequest::Reserve { .. } => any,
-                DelegationRequest::Delegate { directory, .. } => any.drops(|places| places.taken(*directory)),
+                DelegationRequest::Delegate { directory, .. } => {
+                    any.invalidates(|places| places.add_delegated(*directory))
+                }
                 DelegationRequest::DelegateUnderQuota { directory, .. } => {
-                    any.since(Feature::WideDelegations).drops(|places| places.taken(*directory))
+                    any.since(Feature::WideDelegations).invalidates(|places| places.add_delegated(*directory))
                 }
                 // A full disk must not refuse a batch, because programs have already seen its changes
                 // succeed.
                 DelegationRequest::Batch { changes, .. } => {
                     let links = changes.iter().any(|change| matches!(change.kind, ChangeKind::Link { .. }));
                     let any = if links { any.since(Feature::WideDelegations) } else { any };
-                    any.also_on_full_disk().drops(|places| places.batch(changes))
+                    any.also_on_full_disk().invalidates(|places| places.batch(changes))
                 }
                 DelegationRequest::Return { .. } | DelegationRequest::End { .. } => any.also_on_full_disk(),
             }
@@ -221,35 +232,37 @@ pub fn describe_mutation(mutation: &Mutation) -> Description<'_> {
 
         // Snapshots and the trash also protect data from limited clients. Mounts do not cache their names.
         Mutation::Snapshot { path, name } => {
-            unlimited(Need::Write).path(path, Use::Covers).text(name, NAME_BYTES_MAX)
+            not_for_limited(Need::Write).path(path, PathUse::ReadsTree).text(name, NAME_BYTES_MAX)
         }
-        Mutation::DeleteSnapshot { path, name } => unlimited(Need::Write)
-            .path(path, Use::Enters)
+        Mutation::DeleteSnapshot { path, name } => not_for_limited(Need::Write)
+            .path(path, PathUse::ReadsDirectory)
             .text(name, NAME_BYTES_MAX)
             .also_on_full_disk()
             .event(true),
-        Mutation::EmptyTrash { .. } => unlimited(Need::Write).also_on_full_disk().event(true),
+        Mutation::EmptyTrash { .. } => not_for_limited(Need::Write).also_on_full_disk().event(true),
 
         // Recall delegations, whose holders create files with the directory's policy. Caches stay valid:
         // attributes do not contain the policy, and mounts refetch a file's remaining quota when it is opened
         // for writing.
         Mutation::SetPolicy { path, .. } | Mutation::SetQuota { path, .. } => {
-            unlimited(Need::Admin).path(path, Use::Covers)
+            not_for_limited(Need::Admin).path(path, PathUse::ReadsTree)
         }
         Mutation::SetErasure { path, .. } => {
-            unlimited(Need::Admin).since(Feature::Erasure).path(path, Use::Enters)
+            not_for_limited(Need::Admin).since(Feature::Erasure).path(path, PathUse::ReadsDirectory)
         }
         Mutation::SetColdPolicy { path, policy } => {
             let label = policy.as_ref().map_or("", |policy| &policy.label);
-            unlimited(Need::Admin)
+            not_for_limited(Need::Admin)
                 .since(Feature::Tiers)
-                .path(path, Use::Enters)
+                .path(path, PathUse::ReadsDirectory)
                 .text(label.as_bytes(), NAME_BYTES_MAX)
         }
-        Mutation::AdoptPolicy { .. } => unlimited(Need::Admin).since(Feature::Tiers),
-        Mutation::MaintainMaster { .. } => unlimited(Need::Admin).since(Feature::MasterMaintenance),
-        Mutation::Drain { .. } | Mutation::Maintain { .. } => unlimited(Need::Admin),
-        Mutation::AcceptSize { .. } => unlimited(Need::Admin).since(Feature::AcceptSize),
-        Mutation::DeclareLost { .. } | Mutation::Forget { .. } => unlimited(Need::Admin).also_on_full_disk(),
+        Mutation::AdoptPolicy { .. } => not_for_limited(Need::Admin).since(Feature::Tiers),
+        Mutation::MaintainMaster { .. } => not_for_limited(Need::Admin).since(Feature::MasterMaintenance),
+        Mutation::Drain { .. } | Mutation::Maintain { .. } => not_for_limited(Need::Admin),
+        Mutation::AcceptSize { .. } => not_for_limited(Need::Admin).since(Feature::AcceptSize),
+        Mutation::DeclareLost { .. } | Mutation::Forget { .. } => {
+            not_for_limited(Need::Admin).also_on_full_disk()
+        }
     }
 }

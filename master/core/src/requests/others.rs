@@ -2,14 +2,14 @@
 //! not compile until it is described.
 
 use super::Answerer::{LongPoll, Names, Process, State};
-use super::{Answerer, Description, FileUse, Limited, Use, describe_mutation};
+use super::{Answerer, Description, FileUse, Limited, PathUse, describe_mutation};
 use crate::{Metadata, Need};
 use common::Feature;
 use common::wire::access::AccessRequest;
 use common::wire::client_master::MasterRequest;
 
 /// A request that the master's process answers, and that limited clients may not send.
-fn unlimited<'a>(need: Need) -> Description<'a> {
+fn not_for_limited<'a>(need: Need) -> Description<'a> {
     Description::new(need, Process)
 }
 
@@ -19,7 +19,7 @@ fn reader<'a>(answerer: Answerer) -> Description<'a> {
 }
 
 /// A read-only request of an administrator.
-fn admin_asks<'a>(answerer: Answerer) -> Description<'a> {
+fn admin_query<'a>(answerer: Answerer) -> Description<'a> {
     Description::new(Need::Admin, answerer).event(false)
 }
 
@@ -28,7 +28,7 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
         MasterRequest::Mutate { mutation, .. } => describe_mutation(mutation),
         MasterRequest::Access(request) => describe_access(request),
         // The master unwraps these requests, and checks the inner one.
-        MasterRequest::As { .. } | MasterRequest::Cached(_) => unlimited(Need::Read),
+        MasterRequest::As { .. } | MasterRequest::Cached(_) => not_for_limited(Need::Read),
 
         // Names. The last three answers may lack the last second of changes below the path.
         MasterRequest::Stat { path }
@@ -36,9 +36,9 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
         | MasterRequest::Xattrs { path }
         | MasterRequest::Policy { path }
         | MasterRequest::Usage { path }
-        | MasterRequest::Space { path } => reader(Names).path(path, Use::Looks),
+        | MasterRequest::Space { path } => reader(Names).path(path, PathUse::LooksUp),
         MasterRequest::List { path, .. } | MasterRequest::ListPlus { path, .. } => {
-            reader(Names).path(path, Use::Enters)
+            reader(Names).path(path, PathUse::ReadsDirectory)
         }
         // These answers leave out what a limited client may not see.
         MasterRequest::Trash { .. }
@@ -70,7 +70,7 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
         }
         MasterRequest::Config { handle, snapshot } => reader(State).chunk(*handle, *snapshot),
         MasterRequest::PrimarySilent { handle, .. } => {
-            reader(Process).chunk(*handle, 0).limited(Limited::Request(Metadata::limit_silent))
+            reader(Process).chunk(*handle, 0).limited(Limited::Request(Metadata::limit_silence_report))
         }
         MasterRequest::Orphans { .. } => reader(State).limited(Limited::Request(Metadata::limit_orphans)),
 
@@ -84,11 +84,11 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
         MasterRequest::Stores => reader(State),
         MasterRequest::SpaceExpected | MasterRequest::Health => reader(Process),
         MasterRequest::Status | MasterRequest::Identify | MasterRequest::Version => {
-            unlimited(Need::Certificate).limited(Limited::Within)
+            not_for_limited(Need::Certificate).limited(Limited::Within)
         }
-        MasterRequest::SlowRequests | MasterRequest::HasSpace => unlimited(Need::Certificate),
-        MasterRequest::Stop { who: None, .. } => unlimited(Need::Member),
-        MasterRequest::Locks { .. } | MasterRequest::StoreDetails { .. } => admin_asks(State),
+        MasterRequest::SlowRequests | MasterRequest::HasSpace => not_for_limited(Need::Certificate),
+        MasterRequest::Stop { who: None, .. } => not_for_limited(Need::Member),
+        MasterRequest::Locks { .. } | MasterRequest::StoreDetails { .. } => admin_query(State),
         MasterRequest::Repairs
         | MasterRequest::Drains
         | MasterRequest::Maintenance
@@ -100,28 +100,28 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
         | MasterRequest::Minutes
         | MasterRequest::Clients
         | MasterRequest::Paths { .. }
-        | MasterRequest::Figures { .. } => admin_asks(Process),
+        | MasterRequest::Figures { .. } => admin_query(Process),
         MasterRequest::Erasure { path } | MasterRequest::Largest { path, .. } => {
-            admin_asks(Process).path(path, Use::Imitates)
+            admin_query(Process).path(path, PathUse::ReadsPolicy)
         }
-        MasterRequest::Tiers { path } => admin_asks(State).path(path, Use::Imitates),
-        MasterRequest::Explain { handle } => admin_asks(Process).chunk(*handle, 0),
-        MasterRequest::Condemn { handle, .. } => unlimited(Need::Admin).chunk(*handle, 0),
-        MasterRequest::TransferLeader { .. } => unlimited(Need::Admin),
+        MasterRequest::Tiers { path } => admin_query(State).path(path, PathUse::ReadsPolicy),
+        MasterRequest::Explain { handle } => admin_query(Process).chunk(*handle, 0),
+        MasterRequest::Condemn { handle, .. } => not_for_limited(Need::Admin).chunk(*handle, 0),
+        MasterRequest::TransferLeader { .. } => not_for_limited(Need::Admin),
         MasterRequest::AddMaster { .. }
         | MasterRequest::RemoveMaster { .. }
         | MasterRequest::ChangeMasters { .. }
-        | MasterRequest::Backup { from: 0, .. } => unlimited(Need::Control),
+        | MasterRequest::Backup { from: 0, .. } => not_for_limited(Need::Control),
         // A backup is fetched in many requests, and only the first is an event.
-        MasterRequest::Backup { .. } => unlimited(Need::Control).event(false),
+        MasterRequest::Backup { .. } => not_for_limited(Need::Control).event(false),
     }
 }
 
 fn describe_access(request: &AccessRequest) -> Description<'_> {
     match request {
-        AccessRequest::Join { .. } => unlimited(Need::Join),
+        AccessRequest::Join { .. } => not_for_limited(Need::Join),
         // In a permissive cluster, a chunkserver asks for its certificate without having one.
-        AccessRequest::Enroll { .. } => unlimited(Need::Server).event(true),
+        AccessRequest::Enroll { .. } => not_for_limited(Need::Server).event(true),
         AccessRequest::Admit { .. }
         | AccessRequest::AddS3Key(_)
         | AccessRequest::Remove { .. }
@@ -130,15 +130,15 @@ fn describe_access(request: &AccessRequest) -> Description<'_> {
         | AccessRequest::FinishRotation
         | AccessRequest::FinishRotationAnyway
         | AccessRequest::ReplaceKey { .. }
-        | AccessRequest::SetSecurity { .. } => unlimited(Need::Control),
-        AccessRequest::Close { .. } => unlimited(Need::Certificate),
-        AccessRequest::Certify => unlimited(Need::Member).limited(Limited::Within),
-        AccessRequest::HandOver { .. } => unlimited(Need::Server),
+        | AccessRequest::SetSecurity { .. } => not_for_limited(Need::Control),
+        AccessRequest::Close { .. } => not_for_limited(Need::Certificate),
+        AccessRequest::Certify => not_for_limited(Need::Member).limited(Limited::Within),
+        AccessRequest::HandOver { .. } => not_for_limited(Need::Server),
         AccessRequest::Members { .. }
         | AccessRequest::PlainCallers
         | AccessRequest::S3KeyItems { .. }
         | AccessRequest::HistoryKeepers
-        | AccessRequest::Gateways => admin_asks(Process),
+        | AccessRequest::Gateways => admin_query(Process),
         // `s3_keys_for` refuses all but gateways, and leaves out what lies outside their directories.
         AccessRequest::S3Keys { .. } => reader(Process),
     }

@@ -1,7 +1,7 @@
 //! Determines which entries in the mounts' caches a change affects.
 
 use crate::requests::command::{Command, LogCommand, Reply};
-use crate::requests::{FileUse, Use, describe_mutation};
+use crate::requests::{FileUse, PathUse, describe_mutation};
 use crate::{Metadata, tree::Tree};
 use common::wire::client_master::{Attr, ChunkInfo, MasterReply, Mutation, SNAPSHOT_DIR};
 use common::wire::delegation::{Change, ChangeKind};
@@ -25,17 +25,17 @@ pub struct CachedPlace {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PlaceKind {
     /// The entry stays as it is, but the change's path leads through it.
-    Passed,
+    Traversed,
     /// The entry changes, but path resolution does not depend on it.
     Changed,
     /// The entry changes, and path resolution depends on it: a directory's mode or owner, or a subdirectory's
     /// name.
     ChangedForPaths,
     /// The whole directory is delegated to one client.
-    Taken,
+    Delegated,
     /// A subtree is moved out of this directory, so clients that are limited to the directory may no longer
     /// see it.
-    Left,
+    MovedOut,
     /// An implicit directory, which disappears with its last entry, loses entries. Changes that could empty
     /// it together are serialized, or none of them would know that it removes the directory.
     Shrinks {
@@ -48,8 +48,8 @@ pub enum PlaceKind {
 
 impl PlaceKind {
     /// Whether mounts must invalidate the entry. The other kinds only order changes, or end leases.
-    pub fn is_dropped(self) -> bool {
-        matches!(self, PlaceKind::Changed | PlaceKind::ChangedForPaths | PlaceKind::Taken)
+    pub fn needs_invalidation(self) -> bool {
+        matches!(self, PlaceKind::Changed | PlaceKind::ChangedForPaths | PlaceKind::Delegated)
     }
 }
 
@@ -66,13 +66,13 @@ pub struct Found {
 }
 
 /// Collects the cache entries that a change affects.
-pub(crate) struct Places<'a> {
+pub(crate) struct AffectedPlaces<'a> {
     pub state: &'a Metadata,
     tree: &'a Tree,
     pub list: Vec<CachedPlace>,
 }
 
-impl Places<'_> {
+impl AffectedPlaces<'_> {
     /// Adds a path's last name (or its first missing one) and that inode's attributes as changed, and the
     /// names before it as traversed.
     pub fn name(&mut self, path: &[u8]) {
@@ -81,28 +81,29 @@ impl Places<'_> {
             let inode = self.tree.child(at, name);
             let is_passed = inode.is_some() && n + 1 < names.len();
             let kind = match inode.is_some_and(|inode| self.tree.is_directory(inode)) {
-                _ if is_passed => PlaceKind::Passed,
+                _ if is_passed => PlaceKind::Traversed,
                 true => PlaceKind::ChangedForPaths,
                 false => PlaceKind::Changed,
             };
             self.list.push(CachedPlace { directory: at, name: Some(name.to_vec()), inode, kind });
             match inode.filter(|_| is_passed) {
                 Some(inode) => at = inode,
-                None => return self.attr_but(inode, false, Some(at)),
+                None => return self.attr_except(inode, false, Some(at)),
             }
         }
     }
 
-    /// Adds an inode's attributes. `has_rights` says whether its mode or owner changes.
-    pub fn attr(&mut self, inode: Option<FileId>, has_rights: bool) {
-        self.attr_but(inode, has_rights, None);
+    /// Adds an inode's attributes. `changes_permissions` says whether its mode or owner changes.
+    pub fn attr(&mut self, inode: Option<FileId>, changes_permissions: bool) {
+        self.attr_except(inode, changes_permissions, None);
     }
 
     /// Adds an inode's attributes under each of its directories except `named`, which is in the list already.
-    fn attr_but(&mut self, inode: Option<FileId>, has_rights: bool, named: Option<FileId>) {
+    fn attr_except(&mut self, inode: Option<FileId>, changes_permissions: bool, named: Option<FileId>) {
         let Some(inode) = inode.filter(|inode| self.tree.inodes().contains_key(inode)) else { return };
         let is_directory = self.tree.is_directory(inode);
-        let kind = if is_directory && has_rights { PlaceKind::ChangedForPaths } else { PlaceKind::Changed };
+        let kind =
+            if is_directory && changes_permissions { PlaceKind::ChangedForPaths } else { PlaceKind::Changed };
         let homes = if is_directory { vec![inode] } else { self.tree.parents(inode) };
         for directory in homes.into_iter().filter(|home| Some(*home) != named) {
             self.list.push(CachedPlace { directory, name: None, inode: Some(inode), kind });
@@ -122,7 +123,7 @@ impl Places<'_> {
         }
         let stays: Vec<FileId> = self.state.enclosing(new).collect();
         let left = self.state.enclosing(moved).skip(1).filter(|at| !stays.contains(at));
-        let place = |directory| CachedPlace { directory, name: None, inode: None, kind: PlaceKind::Left };
+        let place = |directory| CachedPlace { directory, name: None, inode: None, kind: PlaceKind::MovedOut };
         self.list.extend(left.map(place));
     }
 
@@ -131,7 +132,7 @@ impl Places<'_> {
         let Ok(Route { from: mut at, names }) = Route::of(path) else { return };
         for name in names {
             let Some(inode) = self.tree.child(at, name) else { return };
-            let (name, kind) = (Some(name.to_vec()), PlaceKind::Passed);
+            let (name, kind) = (Some(name.to_vec()), PlaceKind::Traversed);
             self.list.push(CachedPlace { directory: at, name, inode: Some(inode), kind });
             at = inode;
         }
@@ -139,8 +140,8 @@ impl Places<'_> {
     }
 
     /// Adds all hard links of the file with the first changed name, since they can get the new contents, too.
-    pub fn other_names(&mut self) {
-        let last = self.list.iter().find(|place| place.kind != PlaceKind::Passed);
+    pub fn add_other_names(&mut self) {
+        let last = self.list.iter().find(|place| place.kind != PlaceKind::Traversed);
         if let Some((at, inode)) = last.and_then(|place| Some((place.directory, place.inode?)))
             && self.tree.parents(inode).len() > 1
         {
@@ -153,27 +154,27 @@ impl Places<'_> {
 
     /// Adds the attributes of the inode that was last deleted at `path`, and the directories that it leaves
     /// when restored as `to`.
-    pub fn trashed(&mut self, path: &[u8], to: &[u8]) {
+    pub fn add_restored(&mut self, path: &[u8], to: &[u8]) {
         let inode = self.state.newest_trashed(None, path).ok().map(|(_, inode)| inode);
         self.attr(inode, false);
         self.left(inode, to);
     }
 
     /// Adds the attributes of the file to which a cloned chunk is appended.
-    pub fn cloned(&mut self, fork: ChunkHandle) {
+    pub fn add_clone_target(&mut self, fork: ChunkHandle) {
         self.attr(self.state.clones.get(&fork).map(|clone| clone.file), false);
     }
 
     /// Adds the attributes of open files in deleted trees. When the tree is purged, these files lose their
     /// names without an invalidation, and later changes reach no cache. So they are invalidated now, and not
     /// cached again (`cacheable`).
-    pub fn orphans(&mut self, files: &[FileId]) {
+    pub fn add_orphans(&mut self, files: &[FileId]) {
         self.state.orphans_among(files).into_iter().for_each(|file| self.attr(Some(file), false));
     }
 
     /// Adds a directory that is being delegated.
-    pub fn taken(&mut self, directory: FileId) {
-        self.list.push(CachedPlace { directory, name: None, inode: None, kind: PlaceKind::Taken });
+    pub fn add_delegated(&mut self, directory: FileId) {
+        self.list.push(CachedPlace { directory, name: None, inode: None, kind: PlaceKind::Delegated });
     }
 
     /// Adds the attributes of the inodes that a batch changes. The delegated directories themselves are in no
@@ -200,19 +201,21 @@ impl Metadata {
     /// The cache entries that mounts must invalidate before a change is logged.
     pub fn places(&self, mutation: &Mutation) -> Vec<CachedPlace> {
         let change = describe_mutation(mutation);
-        let mut places = Places { state: self, tree: &self.tree, list: vec![] };
+        let mut places = AffectedPlaces { state: self, tree: &self.tree, list: vec![] };
         for used in &change.paths {
             match used.how {
-                Use::Imitates | Use::Looks | Use::Enters | Use::Covers => {}
-                Use::Alters | Use::Guards => places.attr_at(&used.path),
+                PathUse::ReadsPolicy | PathUse::LooksUp | PathUse::ReadsDirectory | PathUse::ReadsTree => {}
+                PathUse::SetsAttributes | PathUse::SetsAcl => places.attr_at(&used.path),
                 // Entries below a removed directory need no invalidation: no path reaches them.
-                Use::Ensures | Use::Creates | Use::Removes | Use::RemovesTree | Use::Moves => {
-                    places.name(&used.path)
-                }
+                PathUse::CreatesIfMissing
+                | PathUse::Creates
+                | PathUse::Removes
+                | PathUse::RemovesTree
+                | PathUse::Moves => places.name(&used.path),
             }
         }
         if let [a, b] = &change.paths[..]
-            && (a.how == Use::Moves || b.how == Use::Moves)
+            && (a.how == PathUse::Moves || b.how == PathUse::Moves)
         {
             places.left(self.tree.resolve(&a.path).ok(), &b.path);
             places.left(self.tree.resolve(&b.path).ok(), &a.path);
@@ -230,7 +233,7 @@ impl Metadata {
 
     /// The cache entries that `Command::Overwritten` affects.
     pub fn places_of_chunk(&self, handle: ChunkHandle) -> Vec<CachedPlace> {
-        let mut places = Places { state: self, tree: &self.tree, list: vec![] };
+        let mut places = AffectedPlaces { state: self, tree: &self.tree, list: vec![] };
         places.attr(self.chunks.get(&handle).map(|chunk| chunk.file), false);
         places.list
     }
@@ -241,7 +244,7 @@ impl Metadata {
         if let Command::Mutate { mutation, .. } | Command::MutateFor { mutation, .. } = command
             && matches!(mutation, Mutation::KeepOrphans { .. })
         {
-            // `KeepOrphans` changes no attributes, but ends their caching (`Places::orphans`).
+            // `KeepOrphans` changes no attributes, but ends their caching (`AffectedPlaces::add_orphans`).
             return false;
         }
         let mut trial = self.clone();

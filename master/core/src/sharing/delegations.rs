@@ -18,7 +18,7 @@ mod tests;
 
 use crate::chunks::placement::PlacementHint;
 use crate::tree::Tree;
-use crate::{Answer, Asker, Limits, LogCommand, Metadata, require, require_rules};
+use crate::{Answer, Limits, LogCommand, Metadata, Requester, require, require_rules};
 use bincode::{Decode, Encode};
 use common::limits::NAME_BYTES_MAX;
 use common::wire::client_master::{Attr, MasterReply, Policy};
@@ -127,7 +127,7 @@ impl Delegations {
 
     /// Ends the delegations that a holder returns. `recalled_ns` is the log time if they were recalled for
     /// another client.
-    fn give_back(
+    fn release(
         &mut self,
         holder: ClientId,
         directories: &[FileId],
@@ -192,11 +192,11 @@ impl Delegations {
         }
     }
 
-    fn has_delegation_of(&self, by: Asker, holder: ClientId) -> bool {
+    fn has_delegation_of(&self, by: Requester, holder: ClientId) -> bool {
         match by {
-            Asker::Other => false,
-            Asker::Holder(id) => id == holder,
-            Asker::Client(id) => self.holders.get(&holder).is_some_and(|known| known.client == id),
+            Requester::Other => false,
+            Requester::Holder(id) => id == holder,
+            Requester::Client(id) => self.holders.get(&holder).is_some_and(|known| known.client == id),
         }
     }
 }
@@ -250,7 +250,7 @@ impl Metadata {
             }
             DelegationRequest::DelegateUnderQuota { directory, .. } => {
                 let (attr, policy) =
-                    self.delegate(holder, *directory, self.has_room_for_holder(*directory))?;
+                    self.delegate(holder, *directory, self.has_quota_headroom(*directory))?;
                 let quota = self.nearest_quota(*directory);
                 let quota = quota.filter(|quota| by.is_none_or(|by| self.is_within(by.root, *quota)));
                 Ok(MasterReply::Delegation(DelegationReply::DelegatedUnderQuota { attr, policy, quota }))
@@ -273,7 +273,7 @@ impl Metadata {
                 Ok(self.recalls_for_quotas(holder, changes))
             }
             DelegationRequest::Return { directories, recalled, .. } => {
-                self.delegations.give_back(holder, directories, recalled.then_some(self.clock_ns))
+                self.delegations.release(holder, directories, recalled.then_some(self.clock_ns))
             }
             DelegationRequest::End { .. } => {
                 self.delegations.end(holder);
@@ -282,7 +282,12 @@ impl Metadata {
         }
     }
 
-    fn delegate(&mut self, holder: ClientId, directory: FileId, has_room: bool) -> Answer<(Attr, Policy)> {
+    fn delegate(
+        &mut self,
+        holder: ClientId,
+        directory: FileId,
+        has_headroom: bool,
+    ) -> Answer<(Attr, Policy)> {
         let path = inode_path(directory);
         let is_live = self.tree.inodes().contains_key(&directory) && self.tree.is_live(directory);
         require(is_live, Code::NoSuchFileId, directory)?;
@@ -298,8 +303,8 @@ impl Metadata {
                 let can_be_delegated = attr.mode & STICKY == 0
                     && attr.device == 0
                     && attr.count <= DELEGATED_ENTRIES_MAX
-                    && has_room
-                    && !self.meets_crowded_store(directory)
+                    && has_headroom
+                    && !self.may_use_crowded_store(directory)
                     && self.refuse_with_snapshots(directory, &path).is_ok()
                     && known.directories < DIRECTORIES_MAX;
                 require(can_be_delegated, Code::Locked, directory)?;
@@ -309,7 +314,7 @@ impl Metadata {
         Ok((attr, self.tree.policy_of(directory)))
     }
 
-    fn meets_crowded_store(&self, directory: FileId) -> bool {
+    fn may_use_crowded_store(&self, directory: FileId) -> bool {
         match self.rules.has(Feature::DelegationsBesideCrowdedStores) {
             true => self.stores.is_crowded_for(&self.tree.policy_of(directory)),
             false => self.stores.excess_bytes() > 0,

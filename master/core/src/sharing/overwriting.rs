@@ -10,14 +10,14 @@ use imbl::OrdMap;
 /// The files that are being overwritten, whose cached data clients must not trust.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Overwriting {
-    files: OrdMap<FileId, Mark>,
+    files: OrdMap<FileId, OverwritePeriod>,
     /// An index of `files` by expiry. The keys are unique, because no two log entries have the same time.
-    ends: OrdMap<u64, FileId>,
+    by_expiry: OrdMap<u64, FileId>,
 }
 
 /// An announced period of overwrites to one file.
 #[derive(Clone, Copy, Debug, Encode, Decode)]
-pub(crate) struct Mark {
+pub(crate) struct OverwritePeriod {
     /// Log time at which the period ends.
     until_ns: u64,
     /// The writer; `None` if there are several.
@@ -27,28 +27,28 @@ pub(crate) struct Mark {
 }
 
 impl Overwriting {
-    pub fn put(&mut self, file: FileId, mark: Mark) {
+    pub fn put(&mut self, file: FileId, period: OverwritePeriod) {
         self.remove(file);
-        self.files.insert(file, mark);
-        self.ends.insert(mark.until_ns, file);
+        self.files.insert(file, period);
+        self.by_expiry.insert(period.until_ns, file);
     }
 
-    fn remove(&mut self, file: FileId) -> Option<Mark> {
-        let mark = self.files.remove(&file)?;
-        self.ends.remove(&mark.until_ns);
-        Some(mark)
+    fn remove(&mut self, file: FileId) -> Option<OverwritePeriod> {
+        let period = self.files.remove(&file)?;
+        self.by_expiry.remove(&period.until_ns);
+        Some(period)
     }
 
-    pub fn all(&self) -> &OrdMap<FileId, Mark> {
+    pub fn all(&self) -> &OrdMap<FileId, OverwritePeriod> {
         &self.files
     }
 
     /// Handles a write report, which ends the overwrite period if the reporter is the only writer. Returns
     /// whether the file was being overwritten.
     pub fn on_report(&mut self, file: FileId, by: Option<ClientId>, mtime_ns: i64) -> bool {
-        let Some(mark) = self.remove(file) else { return false };
-        if mark.by.is_none() || mark.by != by {
-            self.put(file, Mark { mtime_ns: Some(mtime_ns), ..mark });
+        let Some(period) = self.remove(file) else { return false };
+        if period.by.is_none() || period.by != by {
+            self.put(file, OverwritePeriod { mtime_ns: Some(mtime_ns), ..period });
         }
         true
     }
@@ -68,24 +68,24 @@ impl Metadata {
         };
         let (before, ctime_ns) = (inode.mtime_ns, inode.ctime_ns);
         let (new, later) = mtime_ns.map_or((before, now), |at_ns| self.after_write(before, ctime_ns, at_ns));
-        self.drop_description_of_put(file);
+        self.clear_object_metadata_if_tagged(file);
         self.tree.touch(file, new, later.max(ctime_ns + 1));
-        let by = by.filter(|_| self.overwriting.all().get(&file).is_none_or(|mark| mark.by == by));
+        let by = by.filter(|_| self.overwriting.all().get(&file).is_none_or(|period| period.by == by));
         let until_ns = self.clock_ns + OVERWRITING_MS * 1_000_000;
-        self.overwriting.put(file, Mark { until_ns, by, mtime_ns: mtime_ns.map(|_| new) });
+        self.overwriting.put(file, OverwritePeriod { until_ns, by, mtime_ns: mtime_ns.map(|_| new) });
     }
 
     /// Ends the expired overwrite periods. Their last writes may never be reported, so this advances the
     /// files' times, for the sake of caches and incremental backups. Returns whether any file changed.
     pub(crate) fn end_overwriting(&mut self) -> bool {
         let mut any = false;
-        while let Some((until_ns, file)) = self.overwriting.ends.get_min().copied()
+        while let Some((until_ns, file)) = self.overwriting.by_expiry.get_min().copied()
             && until_ns <= self.clock_ns
         {
-            let mark = self.overwriting.remove(file).expect("both lists have the same files");
+            let period = self.overwriting.remove(file).expect("both lists have the same files");
             if let Some(inode) = self.tree.inodes().get(&file) {
                 let (mtime_ns, ctime_ns) = (inode.mtime_ns, inode.ctime_ns);
-                let is_of_write = mark.mtime_ns == Some(mtime_ns);
+                let is_of_write = period.mtime_ns == Some(mtime_ns);
                 self.tree.touch(file, mtime_ns + i64::from(is_of_write), ctime_ns + 1);
                 any = true;
             }
@@ -101,11 +101,12 @@ impl Metadata {
         let Some(inode) = self.tree.inodes().get(&file) else { return };
         let (before, ctime_ns) = (inode.mtime_ns, inode.ctime_ns);
         let mtime_ns = before.saturating_add(1);
-        self.drop_description_of_put(file);
+        self.clear_object_metadata_if_tagged(file);
         self.tree.touch(file, mtime_ns, ctime_ns.saturating_add(1));
-        if let Some(mark) = self.overwriting.files.get_mut(&file).filter(|mark| mark.mtime_ns == Some(before))
+        if let Some(period) =
+            self.overwriting.files.get_mut(&file).filter(|period| period.mtime_ns == Some(before))
         {
-            mark.mtime_ns = Some(mtime_ns);
+            period.mtime_ns = Some(mtime_ns);
         }
     }
 

@@ -52,20 +52,22 @@ impl Metadata {
     }
 
     /// For a lease renewal: the store's new cursor, and its chunks that were truncated since the cursor
-    /// `heard`. The list is `None` if it is unknown, for example because the cursor comes from another
+    /// `cursor`. The list is `None` if it is unknown, for example because the cursor comes from another
     /// leader.
     pub fn truncations_for(
         &self,
         store: StoreId,
         term: u64,
-        heard: TruncationCursor,
+        cursor: TruncationCursor,
     ) -> (TruncationCursor, Option<Vec<ChunkHandle>>) {
-        let since = if heard.term == term { self.recent_truncations.since(heard.number) } else { None };
-        let concerns = |truncation: &Truncation| match self.chunk(truncation.handle) {
+        let since = if cursor.term == term { self.recent_truncations.since(cursor.number) } else { None };
+        let affects_store = |truncation: &Truncation| match self.chunk(truncation.handle) {
             Some(chunk) => chunk.primary == store || self.chunks.holders(chunk).replicas().contains(&store),
             None => truncation.primary == store,
         };
-        let handles = since.map(|cuts| cuts.filter(concerns).map(|cut| cut.handle).collect());
+        let handles = since.map(|truncations| {
+            truncations.filter(affects_store).map(|truncation| truncation.handle).collect()
+        });
         (TruncationCursor { term, number: self.recent_truncations.number }, handles)
     }
 }
@@ -77,8 +79,10 @@ mod tests {
     #[test]
     fn truncations_that_are_no_longer_remembered_are_reported_as_unknown() {
         let mut recent = RecentTruncations::default();
-        let since = |cuts: &RecentTruncations, number| {
-            cuts.since(number).map(|cuts| cuts.map(|cut| cut.handle.0).collect::<Vec<_>>())
+        let since = |truncations: &RecentTruncations, number| {
+            truncations
+                .since(number)
+                .map(|truncations| truncations.map(|truncation| truncation.handle.0).collect::<Vec<_>>())
         };
         assert_eq!(since(&recent, 0), Some(vec![]));
         assert_eq!(since(&recent, 1), None, "a number from another leader");

@@ -60,7 +60,7 @@ impl Snapshot {
 
 /// An unfinished fork of a chunk.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Forking {
+pub(crate) struct PendingFork {
     /// The chunk's epoch when the fork began. In another epoch a new one begins, with another handle.
     epoch: Epoch,
     to: ChunkHandle,
@@ -76,7 +76,7 @@ pub(crate) struct SnapshotTables {
     /// The fork that replaces a chunk in snapshots, up to the one with this number.
     pub forks: OrdMap<(ChunkHandle, u64), ChunkHandle>,
     /// Unfinished forks for snapshots.
-    pub forking: OrdMap<ChunkHandle, Forking>,
+    pub forking: OrdMap<ChunkHandle, PendingFork>,
     /// All stores that may hold an unfinished fork, for a snapshot or for a clone.
     pub forking_at: OrdMap<(ChunkHandle, StoreId), ()>,
 }
@@ -196,7 +196,7 @@ impl Snapshots {
 
     /// Reassigns a chunk of a deleted snapshot to the next older snapshot that needs it. Returns `false` if
     /// the chunk has to be deleted.
-    pub fn pass_on(&mut self, number: u64, handle: ChunkHandle, chunks: &Chunks) -> bool {
+    pub fn pass_to_older_snapshot(&mut self, number: u64, handle: ChunkHandle, chunks: &Chunks) -> bool {
         self.tables.kept.remove(&(number, handle));
         let Some(file) = chunks.get(&handle).map(|c| c.file) else { return true };
         let origin = self.origin_of(handle);
@@ -224,7 +224,7 @@ impl Snapshots {
     }
 
     pub fn begin_fork(&mut self, handle: ChunkHandle, epoch: Epoch, to: ChunkHandle) {
-        self.tables.forking.insert(handle, Forking { epoch, to });
+        self.tables.forking.insert(handle, PendingFork { epoch, to });
     }
 
     /// Records that these stores may hold the unfinished fork `to`.
@@ -251,7 +251,7 @@ impl Snapshots {
 
     /// Drops the unfinished fork of a chunk.
     pub fn abandon_fork(&mut self, handle: ChunkHandle, removals: &mut Removals) {
-        if let Some(Forking { to, .. }) = self.tables.forking.remove(&handle) {
+        if let Some(PendingFork { to, .. }) = self.tables.forking.remove(&handle) {
             self.discard_fork(to, removals);
         }
     }

@@ -8,7 +8,7 @@ use common::{Code, Feature, Refusal, Rules, StoreId};
 use std::collections::BTreeSet;
 
 /// How many racks, and how many labels, a refusal lists.
-const NAMED: usize = 10;
+const LISTED_MAX: usize = 10;
 
 /// Whether a policy's `label` allows a store in `rack` whose own label is `own`.
 pub(crate) fn allows(label: &str, rack: &str, own: &str) -> bool {
@@ -16,8 +16,8 @@ pub(crate) fn allows(label: &str, rack: &str, own: &str) -> bool {
 }
 
 fn list(names: BTreeSet<&str>) -> String {
-    let more = if names.len() > NAMED { ", ..." } else { "" };
-    names.into_iter().take(NAMED).collect::<Vec<_>>().join(", ") + more
+    let more = if names.len() > LISTED_MAX { ", ..." } else { "" };
+    names.into_iter().take(LISTED_MAX).collect::<Vec<_>>().join(", ") + more
 }
 
 impl Stores {

@@ -42,7 +42,7 @@ impl Stores {
     }
 
     /// A store that does not exist and is declared lost. It stands for replicas that nobody has.
-    pub(crate) fn nowhere(&mut self, generation: u16) -> StoreId {
+    pub(crate) fn placeholder_store(&mut self, generation: u16) -> StoreId {
         let uuid = u128::from(generation);
         if let Some((id, _)) = self.by_uuid(uuid) {
             return id;

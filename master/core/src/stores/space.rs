@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub const CROWDED_PER_MILLE: u64 = 900;
 
 /// The use in bytes up to which a store gets new chunks (`has_space`).
-fn most(capacity: u64, chunk_bytes: u64) -> u64 {
+fn usable_bytes(capacity: u64, chunk_bytes: u64) -> u64 {
     let full = (u128::from(capacity) * u128::from(FULL_PERMILLE) / 1000) as u64;
     full.min(capacity.saturating_sub(2 * chunk_bytes))
 }
@@ -25,14 +25,14 @@ fn excess(Register { capacity, used, .. }: &Register) -> u64 {
     )
 }
 
-/// The most data that can be stored with this many replicas, each in a different failure domain. `rooms` has
+/// The most data that can be stored with this many replicas, each in a different failure domain. `capacities` has
 /// the space of each domain.
-fn storable(rooms: &[u64], replicas: u64) -> u64 {
+fn storable(capacities: &[u64], replicas: u64) -> u64 {
     let fits = |bytes: u64| {
-        let sum: u128 = rooms.iter().map(|room| u128::from(*room.min(&bytes))).sum();
+        let sum: u128 = capacities.iter().map(|capacity| u128::from(*capacity.min(&bytes))).sum();
         sum >= u128::from(bytes) * u128::from(replicas)
     };
-    let sum: u128 = rooms.iter().map(|room| u128::from(*room)).sum();
+    let sum: u128 = capacities.iter().map(|capacity| u128::from(*capacity)).sum();
     let (mut low, mut high) = (0, (sum / u128::from(replicas.max(1))) as u64);
     while low < high {
         let middle = high - (high - low) / 2;
@@ -96,7 +96,7 @@ impl Stores {
         let chunk_bytes = policy.chunk_bytes.unwrap_or(CHUNK_BYTES_MAX);
         let mut places = BTreeMap::new();
         for store in self.stores_for(policy) {
-            let total = most(store.register.capacity, chunk_bytes);
+            let total = usable_bytes(store.register.capacity, chunk_bytes);
             let space = places.entry(key(store)).or_insert(Space { total: 0, free: 0 });
             space.total = space.total.saturating_add(total);
             space.free = space.free.saturating_add(total.saturating_sub(store.register.used));

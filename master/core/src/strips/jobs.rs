@@ -170,7 +170,7 @@ fn switch(state: &mut Metadata, handle: ChunkHandle, plan: JobPlan, coding: Codi
     for (store, copy) in now {
         // The job has replaced what the store had under this handle.
         state.removals.forget_old_copy(copy, store);
-        state.removals.settle_one(store, copy);
+        state.removals.mark_confirmed(store, copy);
     }
     state.discard_old_copies(handle);
 }

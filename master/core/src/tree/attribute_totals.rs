@@ -42,7 +42,7 @@ impl Tree {
     }
 
     /// Updates the sums of a directory, and of all directories above it.
-    pub(super) fn weigh_attributes(&mut self, directory: FileId, minus: u64, plus: u64) {
+    pub(super) fn update_attribute_totals(&mut self, directory: FileId, minus: u64, plus: u64) {
         if minus == plus || directory == NOWHERE {
             return;
         }
@@ -54,6 +54,6 @@ impl Tree {
                 now => self.attribute_totals.0.insert(*id, now),
             };
         }
-        self.on_weighed(&all);
+        self.note_resized_top(&all);
     }
 }

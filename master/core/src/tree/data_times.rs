@@ -14,7 +14,7 @@ pub(crate) struct DataTimes {
     seconds: Packed<FileId, u32>,
     /// Whether new times are recorded, which only age-based policies need. Set at the start of each log
     /// entry.
-    keeps_new_ones: bool,
+    is_recording: bool,
 }
 
 fn second_of(ns: i64) -> u32 {
@@ -23,7 +23,7 @@ fn second_of(ns: i64) -> u32 {
 
 impl DataTimes {
     pub fn new() -> DataTimes {
-        DataTimes { seconds: Packed::new(), keeps_new_ones: false }
+        DataTimes { seconds: Packed::new(), is_recording: false }
     }
 
     pub fn forget(&mut self, id: FileId) {
@@ -40,7 +40,7 @@ impl DataTimes {
 
 impl Tree {
     pub fn record_data_times(&mut self, is_on: bool) {
-        self.data_times.keeps_new_ones = is_on;
+        self.data_times.is_recording = is_on;
     }
 
     pub fn restore_data_times(&mut self, rows: Vec<(FileId, u32)>) {
@@ -49,7 +49,7 @@ impl Tree {
 
     /// Call this before the change time of an inode becomes `now` although its data stays.
     pub fn keep_data_time(&mut self, id: FileId, now: i64) {
-        if self.data_times.keeps_new_ones
+        if self.data_times.is_recording
             && self.file(id).is_some()
             && !self.data_times.seconds.contains_key(&id)
         {

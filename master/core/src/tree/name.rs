@@ -4,11 +4,11 @@ use std::cmp::Ordering;
 use std::fmt;
 
 /// Longest name that is stored in place, in bytes.
-const SHORT: usize = 22;
+const INLINE_BYTES_MAX: usize = 22;
 
 #[derive(Clone)]
 pub(crate) enum Name {
-    Short { len: u8, bytes: [u8; SHORT] },
+    Short { len: u8, bytes: [u8; INLINE_BYTES_MAX] },
     Long(Box<[u8]>),
 }
 
@@ -16,10 +16,10 @@ const _: () = assert!(size_of::<Name>() == 24);
 
 impl Name {
     pub fn new(name: &[u8]) -> Name {
-        if name.len() > SHORT {
+        if name.len() > INLINE_BYTES_MAX {
             return Name::Long(name.into());
         }
-        let mut bytes = [0; SHORT];
+        let mut bytes = [0; INLINE_BYTES_MAX];
         bytes[..name.len()].copy_from_slice(name);
         Name::Short { len: name.len() as u8, bytes }
     }
@@ -59,7 +59,7 @@ impl Ord for Name {
 }
 
 /// The first and the last bytes, which overlap, as numbers that have the order of the bytes.
-fn sort_key(bytes: &[u8; SHORT]) -> (u128, u64) {
+fn sort_key(bytes: &[u8; INLINE_BYTES_MAX]) -> (u128, u64) {
     let (first, last) =
         (bytes.first_chunk().expect("it is longer"), bytes.last_chunk().expect("it is longer"));
     (u128::from_be_bytes(*first), u64::from_be_bytes(*last))
@@ -78,8 +78,9 @@ mod tests {
     #[test]
     fn names_have_the_order_of_their_bytes() {
         let ends: [&[u8]; 5] = [b"", b"\0", b"a", b"\xff", b"\x01z"];
-        let names: Vec<Vec<u8>> =
-            (0..SHORT + 2).flat_map(|len| ends.map(|end| [&b"a".repeat(len), end].concat())).collect();
+        let names: Vec<Vec<u8>> = (0..INLINE_BYTES_MAX + 2)
+            .flat_map(|len| ends.map(|end| [&b"a".repeat(len), end].concat()))
+            .collect();
         for (a, b) in names.iter().flat_map(|a| names.iter().map(move |b| (a, b))) {
             assert_eq!(Name::new(a).cmp(&Name::new(b)), a.cmp(b), "{a:?} and {b:?}");
         }

@@ -9,7 +9,7 @@ use std::ops::Index;
 use std::sync::Arc;
 
 /// Keys per block.
-const KEYS: u64 = 64;
+const KEYS_PER_BLOCK: u64 = 64;
 
 /// A key that is a number.
 pub(crate) trait Number: Copy {
@@ -26,13 +26,13 @@ struct PackedBlock<V> {
 
 impl<V> PackedBlock<V> {
     /// The index of a key's value, and whether there is one.
-    fn place(&self, key: u64) -> (usize, bool) {
-        let bit = 1 << (key % KEYS);
+    fn slot(&self, key: u64) -> (usize, bool) {
+        let bit = 1 << (key % KEYS_PER_BLOCK);
         ((self.bits & (bit - 1)).count_ones() as usize, self.bits & bit != 0)
     }
 
     fn get(&self, key: u64) -> Option<&V> {
-        let (at, there) = self.place(key);
+        let (at, there) = self.slot(key);
         there.then(|| &self.values[at])
     }
 }
@@ -54,13 +54,13 @@ impl<K: Number, V: Clone> Packed<K, V> {
     }
 
     pub fn get(&self, key: &K) -> Option<&V> {
-        self.blocks.get(&(key.number() / KEYS))?.get(key.number())
+        self.blocks.get(&(key.number() / KEYS_PER_BLOCK))?.get(key.number())
     }
 
     pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         let key = key.number();
-        let block = self.blocks.get_mut(&(key / KEYS))?;
-        let (at, there) = block.place(key);
+        let block = self.blocks.get_mut(&(key / KEYS_PER_BLOCK))?;
+        let (at, there) = block.slot(key);
         there.then(|| &mut Arc::make_mut(block).values[at])
     }
 
@@ -72,31 +72,31 @@ impl<K: Number, V: Clone> Packed<K, V> {
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         let key = key.number();
         let fresh = || Arc::new(PackedBlock { bits: 0, values: vec![] });
-        let block = Arc::make_mut(self.blocks.entry(key / KEYS).or_insert_with(fresh));
-        let (at, there) = block.place(key);
+        let block = Arc::make_mut(self.blocks.entry(key / KEYS_PER_BLOCK).or_insert_with(fresh));
+        let (at, there) = block.slot(key);
         if there {
             return Some(std::mem::replace(&mut block.values[at], value));
         }
         block.values.insert(at, value);
-        block.bits |= 1 << (key % KEYS);
+        block.bits |= 1 << (key % KEYS_PER_BLOCK);
         self.len += 1;
         None
     }
 
     pub fn remove(&mut self, key: &K) -> Option<V> {
         let key = key.number();
-        let block = Arc::make_mut(self.blocks.get_mut(&(key / KEYS))?);
-        let (at, there) = block.place(key);
+        let block = Arc::make_mut(self.blocks.get_mut(&(key / KEYS_PER_BLOCK))?);
+        let (at, there) = block.slot(key);
         if !there {
             return None;
         }
         let value = block.values.remove(at);
-        block.bits &= !(1 << (key % KEYS));
+        block.bits &= !(1 << (key % KEYS_PER_BLOCK));
         if block.values.capacity() > 2 * block.values.len() {
             block.values.shrink_to_fit();
         }
         if block.bits == 0 {
-            self.blocks.remove(&(key / KEYS));
+            self.blocks.remove(&(key / KEYS_PER_BLOCK));
         }
         self.len -= 1;
         Some(value)
@@ -108,7 +108,7 @@ impl<K: Number, V: Clone> Packed<K, V> {
 
     /// The changes that turn `other` into `self`: values to insert, and keys to remove. Blocks that both
     /// share are skipped.
-    pub fn unlike<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = (K, Option<&'a V>)>
+    pub fn diff_from<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = (K, Option<&'a V>)>
     where
         V: Eq,
     {
@@ -119,19 +119,19 @@ impl<K: Number, V: Clone> Packed<K, V> {
         });
         blocks.flat_map(|(number, old, new)| {
             let of = |block: Option<&'a Arc<PackedBlock<V>>>, bit| block?.get(bit);
-            let both = (0..KEYS).map(move |bit| (bit, of(old, bit), of(new, bit)));
-            let unlike = both.filter(|(_, old, new)| old != new);
-            unlike.map(move |(bit, _, new)| (K::of(number * KEYS + bit), new))
+            let both = (0..KEYS_PER_BLOCK).map(move |bit| (bit, of(old, bit), of(new, bit)));
+            let diff_from = both.filter(|(_, old, new)| old != new);
+            diff_from.map(move |(bit, _, new)| (K::of(number * KEYS_PER_BLOCK + bit), new))
         })
     }
 
     /// The values of this key and all later ones, in order.
     pub fn from(&self, first: K) -> impl Iterator<Item = (K, &V)> {
         let first = first.number();
-        let blocks = self.blocks.range(first / KEYS..);
+        let blocks = self.blocks.range(first / KEYS_PER_BLOCK..);
         let keys = blocks.flat_map(|(number, block)| {
-            let bits = (0..KEYS).filter(|bit| block.bits >> bit & 1 == 1);
-            bits.zip(&block.values).map(move |(bit, value)| (number * KEYS + bit, value))
+            let bits = (0..KEYS_PER_BLOCK).filter(|bit| block.bits >> bit & 1 == 1);
+            bits.zip(&block.values).map(move |(bit, value)| (number * KEYS_PER_BLOCK + bit, value))
         });
         keys.skip_while(move |(key, _)| *key < first).map(|(key, value)| (K::of(key), value))
     }
@@ -196,7 +196,7 @@ mod tests {
             clones.push((map.clone(), model));
             for (clone, _) in &clones {
                 let mut made = map.clone();
-                for (key, value) in clone.unlike(&map) {
+                for (key, value) in clone.diff_from(&map) {
                     match value {
                         Some(value) => made.insert(key, *value),
                         None => made.remove(&key),

@@ -50,7 +50,7 @@ impl Tree {
     }
 
     pub fn take_resized_tops(&mut self) -> Vec<FileId> {
-        std::mem::take(&mut self.reweighed)
+        std::mem::take(&mut self.resized_tops)
     }
 
     /// Adds an unnamed inode, or replaces an inode by one with the same parent and length.

@@ -71,7 +71,7 @@ impl Tags {
     }
 
     /// The changes that turn `other` into `self`.
-    pub fn unlike<'a>(&'a self, other: &'a Tags) -> impl Iterator<Item = (FileId, Option<ContentTag>)> {
-        self.0.unlike(&other.0).map(|(id, tag)| (id, tag.map(PackedTag::unpack)))
+    pub fn diff_from<'a>(&'a self, other: &'a Tags) -> impl Iterator<Item = (FileId, Option<ContentTag>)> {
+        self.0.diff_from(&other.0).map(|(id, tag)| (id, tag.map(PackedTag::unpack)))
     }
 }

@@ -71,17 +71,17 @@ impl Tree {
 
     /// Notes for the ledger that the totals of a deleted tree have changed. `upwards` is an inode with its
     /// ancestors.
-    pub(super) fn on_weighed(&mut self, upwards: &[FileId]) {
-        self.reweighed.extend(upwards.last().filter(|top| **top != ROOT));
+    pub(super) fn note_resized_top(&mut self, upwards: &[FileId]) {
+        self.resized_tops.extend(upwards.last().filter(|top| **top != ROOT));
     }
 
     /// Updates the totals of a directory, and of all directories above it.
-    pub(super) fn weigh(&mut self, directory: FileId, minus: Totals, plus: Totals) {
+    pub(super) fn update_totals(&mut self, directory: FileId, minus: Totals, plus: Totals) {
         if minus == plus {
             return;
         }
         let all: Vec<FileId> = self.upwards(directory).collect();
-        self.on_weighed(&all);
+        self.note_resized_top(&all);
         for id in all {
             let before = self.totals_of(id);
             let now = Totals {

@@ -77,7 +77,7 @@ impl Cluster {
     pub fn heard(&mut self, at: Time, stores: &[u32]) {
         for store in stores.iter().copied().map(StoreId) {
             let session = self.session(store);
-            assert!(self.leader.leases.on_heard(&self.state, store, session, at));
+            assert!(self.leader.leases.on_store_contact(&self.state, store, session, at));
         }
     }
 

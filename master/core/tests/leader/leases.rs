@@ -34,7 +34,7 @@ fn a_late_heartbeat_of_an_earlier_lease_ends_no_later_one() {
     cluster.heard(ms(1000), &[1]);
     let later = cluster.register(ONE, 2);
     cluster.heard(ms(5000), &[1]);
-    assert!(!cluster.leader.leases.on_heard(&cluster.state, ONE, earlier, ms(6000)));
+    assert!(!cluster.leader.leases.on_store_contact(&cluster.state, ONE, earlier, ms(6000)));
     assert_eq!(cluster.renew(ms(6000), ONE, earlier, 0), None);
     assert_eq!(cluster.leader.leases.silent_for(ms(6000), ONE, later), Span::from_ms(1000));
     assert_eq!(expired(&mut cluster, ms(7100)), []);

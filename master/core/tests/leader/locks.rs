@@ -30,9 +30,9 @@ fn whole(holder: ClientId) -> WantedRange {
 #[test]
 fn a_client_with_locks_may_be_silent_for_15_seconds() {
     let mut cluster = with_holders();
-    cluster.leader.on_holder_heard(FIRST, ms(5000));
-    cluster.leader.on_holder_heard(SECOND, ms(6000));
-    cluster.leader.on_holder_heard(SECOND, ms(4000));
+    cluster.leader.on_holder_contact(FIRST, ms(5000));
+    cluster.leader.on_holder_contact(SECOND, ms(6000));
+    cluster.leader.on_holder_contact(SECOND, ms(4000));
     let mut silent = |at| cluster.leader.silent_holders(ms(at), &cluster.state);
     assert_eq!(silent(15_000), []);
     assert_eq!(silent(15_001), [THIRD], "this leader has never heard of it");
@@ -40,7 +40,7 @@ fn a_client_with_locks_may_be_silent_for_15_seconds() {
     assert_eq!(silent(21_001), [FIRST, SECOND, THIRD]);
     // The next leader does not know who was heard of just before it began.
     cluster.leader.begin_if_new(2, ms(30_000), 0);
-    cluster.leader.on_holder_heard(FIRST, ms(29_000));
+    cluster.leader.on_holder_contact(FIRST, ms(29_000));
     assert_eq!(cluster.leader.silent_holders(ms(45_000), &cluster.state), []);
     assert_eq!(cluster.leader.silent_holders(ms(45_001), &cluster.state), [FIRST, SECOND, THIRD]);
 }
@@ -74,8 +74,8 @@ fn clients_get_a_lock_in_the_order_of_their_requests() {
     let (cluster, mut queues) = (with_holders(), LockQueues::default());
     let look =
         |queues: &mut LockQueues, at, holder| queues.look(ms(at), &cluster.state, FILE, &whole(holder));
-    queues.on_asked(ms(0), FILE, whole(FIRST));
-    queues.on_asked(ms(10), FILE, whole(SECOND));
+    queues.on_requested(ms(0), FILE, whole(FIRST));
+    queues.on_requested(ms(10), FILE, whole(SECOND));
     assert_eq!(look(&mut queues, 10, SECOND), RangeState::Queued);
     assert_eq!(look(&mut queues, 10, FIRST), RangeState::Free);
     // The first one gets its answer, keeps its place for 300 ms, and does not come back.

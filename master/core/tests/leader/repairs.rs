@@ -114,7 +114,7 @@ fn a_maintenance_does_not_hold_up_the_repair_for_which_a_writer_waits() {
                 &ReplicaReport { reporter: primary, handle, epoch, suspects, what },
             );
         }
-        repairs.on_news(&cluster.leader.strip_news(now, &cluster.state));
+        repairs.on_store_observations(&cluster.leader.take_store_observations(now, &cluster.state));
         let written = round(&mut cluster, &mut repairs, 3 * DEAD_MS);
         assert!(
             matches!(written.last(), Some(Command::Copy { replaces, .. }) if *replaces == Some(gone)),

@@ -94,11 +94,11 @@ impl Driver {
         let stores = || self.state.all_stores();
         let dead: BTreeSet<StoreId> =
             stores().filter(|(_, store)| store.session().is_none()).map(|(id, _)| id).collect();
-        let able = stores().map(|(id, _)| id).collect();
+        let strip_capable = stores().map(|(id, _)| id).collect();
         let known = KnownStores {
             long_dead: dead.clone(),
             dead,
-            able,
+            strip_capable,
             wall_ns: self.wall_ns,
             ..KnownStores::default()
         };

@@ -7,7 +7,7 @@ use common::wire::figures::{DAY_MINUTES, Minute};
 use common::wire::health::events::{EVENTS_MAX, EventKind, EventQuery, Note};
 use common::wire::health::{HealthReport, Problem, Severity};
 use common::{ClientId, Code, RequestId};
-use master_core::events::{Deed, Viewer};
+use master_core::events::{AuditedAction, Viewer};
 use master_core::leader::ProblemWatch;
 use master_core::{Command, Metadata, NewEvent, Reply};
 
@@ -21,7 +21,8 @@ fn record(d: &mut Driver, note: Note) {
 fn change(d: &mut Driver, seq: u64, mutation: Mutation) -> Option<Code> {
     let (request, lowest) = (RequestId { client: ClientId(9), seq }, seq);
     let deed =
-        Deed::of(&d.state, &MasterRequest::Mutate { request, lowest, mutation: mutation.clone() }).unwrap();
+        AuditedAction::of(&d.state, &MasterRequest::Mutate { request, lowest, mutation: mutation.clone() })
+            .unwrap();
     let change = Some(Command::Mutate { request, lowest, mutation });
     let event = NewEvent { note: deed.done().by("ann", "10.0.0.7"), path: deed.path(), change };
     let Reply::Client(reply) = d.apply(Command::Event(Box::new(event))) else { panic!() };

@@ -7,7 +7,7 @@ use common::wire::client_master::{MasterReply, Mutation};
 use common::wire::erasure::ErasurePolicy;
 use common::wire::strips::{JobFailure, JobReport, RememberedCluster, ReportedStrip};
 use common::{ChunkHandle, Code, Epoch, ErasureCode, StoreId, Time};
-use master_core::leader::{Conversions, StripNews};
+use master_core::leader::{Conversions, StoreObservations};
 use master_core::recovery::Survey;
 use master_core::{Command, Decision, JobPlan, LeaderView, Metadata, Reply};
 use std::collections::BTreeSet;
@@ -40,8 +40,12 @@ fn add_file(d: &mut Driver, path: &str, length: u32) -> ChunkConfig {
 /// The jobs that a new leader begins at this time, and why other chunks wait.
 fn search(state: &Metadata, wall_ns: i64) -> (Vec<Command>, Vec<String>) {
     let mut conversions = Conversions::default();
-    let able = state.all_stores().map(|(id, _)| id).collect();
-    conversions.on_news(Time(0), state, StripNews { able, ..StripNews::default() });
+    let strip_capable = state.all_stores().map(|(id, _)| id).collect();
+    conversions.on_store_observations(
+        Time(0),
+        state,
+        StoreObservations { strip_capable, ..StoreObservations::default() },
+    );
     conversions.search(Time(0), wall_ns, state);
     let jobs = std::iter::from_fn(|| conversions.next(Time(0), wall_ns, state)).collect();
     (jobs, conversions.waiting().expect("there are few chunks").into_iter().map(|w| w.why).collect())
@@ -172,14 +176,17 @@ fn chunks_that_cannot_be_coded_wait_ever_longer_and_keep_no_other_waiting() {
     let mut d = with_racks(&["r"; 7]);
     let handles: Vec<_> = (0..20).map(|n| add_file(&mut d, &format!("/f{n}"), LENGTH).handle).collect();
     assert_eq!(set_policy(&mut d, "/", "4+2"), MasterReply::Done);
-    let able: BTreeSet<_> = d.state.all_stores().map(|(id, _)| id).collect();
+    let strip_capable: BTreeSet<_> = d.state.all_stores().map(|(id, _)| id).collect();
     let (mut conversions, mut failures, mut begun) = (Conversions::default(), vec![], vec![]);
     // One job begins and fails in each second.
     for second in 0..600 {
         let now = Time(second * 1_000_000_000);
-        let news =
-            StripNews { able: able.clone(), failures: std::mem::take(&mut failures), ..StripNews::default() };
-        conversions.on_news(now, &d.state, news);
+        let news = StoreObservations {
+            strip_capable: strip_capable.clone(),
+            failures: std::mem::take(&mut failures),
+            ..StoreObservations::default()
+        };
+        conversions.on_store_observations(now, &d.state, news);
         conversions.search(now, OLD, &d.state);
         if let Some(Command::Recode { handle, .. }) = conversions.next(now, OLD, &d.state) {
             failures.push((handle, JobFailure::NoSaving));

@@ -8,22 +8,22 @@ use common::{FileId, Mutant, Span, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A change that has been blocked by conflicting changes for longer than this takes priority over later ones.
-const PATIENCE: Span = Span::from_ms(5);
+const PRIORITY_AFTER: Span = Span::from_ms(5);
 
 /// A change that is not applied yet. Only its author may cache the entries that it affects.
 #[derive(Clone, Debug)]
-pub(super) struct Change {
+pub(super) struct PendingChange {
     by: Option<Author>,
     /// The entries that the change affects, and whether invalidations were issued for each.
     pub places: BTreeMap<CachedPlace, bool>,
     /// The unconfirmed invalidations, each as lease number and invalidation number.
-    awaits: BTreeSet<(u64, u64)>,
+    awaited_invalidations: BTreeSet<(u64, u64)>,
     /// Since when conflicting changes have blocked this change.
-    held_up: Option<Time>,
+    blocked_since: Option<Time>,
     is_proposed: bool,
 }
 
-impl Change {
+impl PendingChange {
     fn is_by(&self, lease: CacheLease) -> bool {
         self.by.is_some_and(|by| by.lease == Some(lease))
     }
@@ -31,10 +31,10 @@ impl Change {
 
 impl CacheLeases {
     fn index_of(&mut self, place: &CachedPlace) -> &mut BTreeSet<(FileId, u64)> {
-        if place.kind == PlaceKind::Passed { &mut self.passing } else { &mut self.changing }
+        if place.kind == PlaceKind::Traversed { &mut self.traversing } else { &mut self.changing }
     }
 
-    pub(super) fn changes_in(&self, directory: FileId) -> impl Iterator<Item = &Change> {
+    pub(super) fn changes_in(&self, directory: FileId) -> impl Iterator<Item = &PendingChange> {
         let changes = self.changing.range((directory, 0)..=(directory, u64::MAX));
         // A change is missing from the map while `advance` works on it.
         changes.filter_map(|(_, change)| self.changes.get(change))
@@ -46,22 +46,23 @@ impl CacheLeases {
         &self,
         lease: CacheLease,
         at: FileId,
-        is_it: impl Fn(&CachedPlace) -> bool,
+        is_match: impl Fn(&CachedPlace) -> bool,
     ) -> bool {
-        let concerns = |change: &Change, place: &CachedPlace| match place.kind {
-            kind if !kind.is_dropped() => false,
-            PlaceKind::Taken => place.directory == at,
-            _ => place.directory == at && !change.is_by(lease) && is_it(place),
+        let affects = |change: &PendingChange, place: &CachedPlace| match place.kind {
+            kind if !kind.needs_invalidation() => false,
+            PlaceKind::Delegated => place.directory == at,
+            _ => place.directory == at && !change.is_by(lease) && is_match(place),
         };
         !Mutant::GrantWhileChanging.on()
-            && self.changes_in(at).any(|change| change.places.keys().any(|place| concerns(change, place)))
+            && self.changes_in(at).any(|change| change.places.keys().any(|place| affects(change, place)))
     }
 
     /// Registers a pending change. Call `end_change` once it is applied, or can no longer be applied.
     pub fn begin_change(&mut self, by: Option<Author>) -> u64 {
         let number = self.number();
-        let (places, awaits) = (BTreeMap::new(), BTreeSet::new());
-        let new = Change { by, places, awaits, held_up: None, is_proposed: false };
+        let (places, awaited_invalidations) = (BTreeMap::new(), BTreeSet::new());
+        let new =
+            PendingChange { by, places, awaited_invalidations, blocked_since: None, is_proposed: false };
         self.changes.insert(number, new);
         number
     }
@@ -85,25 +86,25 @@ impl CacheLeases {
         let mut change = self.changes.remove(&number).expect("it has begun");
         let (mut harmless, mut ends) = (None, None);
         for place in places {
-            let mut was_asked = change.places.get(&place).copied().unwrap_or(false);
-            if place.kind == PlaceKind::Left {
-                ends = ends.max(self.end_limited(now, place.directory));
-            } else if !was_asked && place.kind.is_dropped() {
-                let leases = self.leases_with(now, &change, &place);
-                was_asked = leases.is_empty() || !*harmless.get_or_insert_with(&is_harmless);
-                if was_asked && !leases.is_empty() {
-                    self.drop_place(now, state.clock_ns(), &mut change, &place, leases);
+            let mut is_invalidated = change.places.get(&place).copied().unwrap_or(false);
+            if place.kind == PlaceKind::MovedOut {
+                ends = ends.max(self.end_leases_limited_to(now, place.directory));
+            } else if !is_invalidated && place.kind.needs_invalidation() {
+                let leases = self.leases_to_invalidate(now, &change, &place);
+                is_invalidated = leases.is_empty() || !*harmless.get_or_insert_with(&is_harmless);
+                if is_invalidated && !leases.is_empty() {
+                    self.invalidate(now, state.clock_ns(), &mut change, &place, leases);
                 }
             }
             self.index_of(&place).insert((place.directory, number));
-            change.places.insert(place, was_asked);
+            change.places.insert(place, is_invalidated);
         }
-        let mut wait = ends.or_else(|| self.still_owed(now, &mut change));
+        let mut wait = ends.or_else(|| self.wait_deadline(now, &mut change));
         if Mutant::DropAfterApply.on() {
             wait = None;
         }
-        if wait.is_none() && !Mutant::SameNameTogether.on() && self.collides(now, number, &change) {
-            change.held_up = change.held_up.or(Some(now));
+        if wait.is_none() && !Mutant::SameNameTogether.on() && self.has_conflict(now, number, &change) {
+            change.blocked_since = change.blocked_since.or(Some(now));
             wait = Some(now + Span::from_ms(1));
         }
         change.is_proposed = wait.is_none();
@@ -113,7 +114,7 @@ impl CacheLeases {
 
     /// Stops renewing the leases of clients that are limited to this directory. Returns when the last one
     /// expires, if any is left.
-    fn end_limited(&mut self, now: Time, root: FileId) -> Option<Time> {
+    fn end_leases_limited_to(&mut self, now: Time, root: FileId) -> Option<Time> {
         let leases = self.limited.range((root, 0)..=(root, u64::MAX));
         let leases: Vec<u64> = leases.map(|(_, number)| *number).collect();
         let mut last = None;
@@ -135,8 +136,8 @@ impl CacheLeases {
 
     /// Whether another change of the same name or inode is being logged, or has waited long enough to have
     /// priority.
-    fn collides(&self, now: Time, number: u64, change: &Change) -> bool {
-        let is_passed = |place: &CachedPlace| !place.kind.is_dropped();
+    fn has_conflict(&self, now: Time, number: u64, change: &PendingChange) -> bool {
+        let is_passed = |place: &CachedPlace| !place.kind.needs_invalidation();
         let is_whole = |place: &CachedPlace| {
             // A change to the directory itself conflicts with all its entries: it can only be removed while
             // empty.
@@ -154,12 +155,13 @@ impl CacheLeases {
         };
         change.places.keys().any(|place| {
             let here = (place.directory, 0)..=(place.directory, u64::MAX);
-            let passing = self.passing.range(here.clone()).take_while(|_| !is_passed(place));
-            let others = self.changing.range(here).chain(passing);
+            let traversing = self.traversing.range(here.clone()).take_while(|_| !is_passed(place));
+            let others = self.changing.range(here).chain(traversing);
             let others = others.filter_map(|(_, other)| Some((*other, self.changes.get(other)?)));
             let before = others.filter(|(other, its)| {
                 its.is_proposed
-                    || *other < number && its.held_up.is_some_and(|since| now.since(since) > PATIENCE)
+                    || *other < number
+                        && its.blocked_since.is_some_and(|since| now.since(since) > PRIORITY_AFTER)
             });
             let theirs = before.flat_map(|(_, other)| other.places.keys());
             theirs.clone().any(|there| is_same(place, there)) || is_emptied_with(place, theirs)
@@ -167,11 +169,11 @@ impl CacheLeases {
     }
 
     /// The leases that need an invalidation for this cache entry. Removes expired leases on the way.
-    fn leases_with(&mut self, now: Time, change: &Change, place: &CachedPlace) -> Vec<u64> {
+    fn leases_to_invalidate(&mut self, now: Time, change: &PendingChange, place: &CachedPlace) -> Vec<u64> {
         let directory = place.directory;
         let leases = self.cached.range((directory, 0)..=(directory, u64::MAX));
         let leases: Vec<u64> = leases.map(|(_, number)| *number).collect();
-        let mut is_told = |number: &u64| {
+        let mut must_invalidate = |number: &u64| {
             let lease = &self.leases[number];
             if lease.until <= now {
                 self.end(*number);
@@ -181,18 +183,18 @@ impl CacheLeases {
                 lease.directories[&directory] || self.hot.has_only_paths(directory, *number, now);
             match place.kind {
                 // A delegation invalidates the author's cache, too, or the author would hold the names twice.
-                PlaceKind::Taken => true,
+                PlaceKind::Delegated => true,
                 kind => !change.is_by(lease.id) && (!only_paths || kind == PlaceKind::ChangedForPaths),
             }
         };
-        leases.into_iter().filter(|number| is_told(number)).collect()
+        leases.into_iter().filter(|number| must_invalidate(number)).collect()
     }
 
-    fn drop_place(
+    fn invalidate(
         &mut self,
         now: Time,
         sent_ns: u64,
-        change: &mut Change,
+        change: &mut PendingChange,
         place: &CachedPlace,
         leases: Vec<u64>,
     ) {
@@ -200,42 +202,43 @@ impl CacheLeases {
         let is_hot = self.hot.is_hot(directory, now);
         for number in leases {
             let lease = self.leases.get_mut(&number).expect("it is registered");
-            if Mutant::DropOnce.on() && !lease.owed.is_empty() {
+            if Mutant::DropOnce.on() && !lease.unconfirmed.is_empty() {
                 continue;
             }
             let only_paths = lease.directories[&directory] || self.hot.has_only_paths(directory, number, now);
-            lease.dropped += 1;
-            let drop = CacheDrop {
-                number: lease.dropped,
+            lease.last_invalidation += 1;
+            let invalidation = CacheDrop {
+                number: lease.last_invalidation,
                 sent_ns,
                 directory,
                 name: place.name.clone(),
                 inode: place.inode,
-                is_all: place.kind == PlaceKind::Taken,
+                is_all: place.kind == PlaceKind::Delegated,
                 is_hot: is_hot && !only_paths,
                 own: change.by.filter(|by| by.mount == lease.id.mount).map(|by| by.number),
             };
-            lease.owed.insert(drop.number, (drop, now));
-            change.awaits.insert((number, lease.dropped));
+            lease.unconfirmed.insert(invalidation.number, (invalidation, now));
+            change.awaited_invalidations.insert((number, lease.last_invalidation));
             self.to_wake.insert(number);
         }
-        self.hot.add_drops(directory, now, 1);
+        self.hot.count_invalidations(directory, now, 1);
     }
 
     /// The earliest expiry among the leases with unconfirmed invalidations for this change. `None` if there
     /// are none.
-    fn still_owed(&mut self, now: Time, change: &mut Change) -> Option<Time> {
+    fn wait_deadline(&mut self, now: Time, change: &mut PendingChange) -> Option<Time> {
         let mut first = None;
-        for (number, drop) in std::mem::take(&mut change.awaits) {
+        for (number, invalidation) in std::mem::take(&mut change.awaited_invalidations) {
             let Some(lease) = self.leases.get(&number) else { continue };
-            let Some((owed, since)) = lease.owed.get(&drop) else { continue };
-            let (until, mount, directory, since) = (lease.until, lease.id.mount, owed.directory, *since);
+            let Some((unconfirmed, since)) = lease.unconfirmed.get(&invalidation) else { continue };
+            let (until, mount, directory, since) =
+                (lease.until, lease.id.mount, unconfirmed.directory, *since);
             if until > now {
-                change.awaits.insert((number, drop));
+                change.awaited_invalidations.insert((number, invalidation));
                 first = Some(first.map_or(until, |first: Time| first.min(until)));
             } else {
                 self.end(number);
-                self.was_slow(now, since, mount, directory);
+                self.record_slow_mount(now, since, mount, directory);
             }
         }
         first
@@ -263,7 +266,7 @@ impl CacheLeases {
         places: &[CachedPlace],
     ) -> ChangeSeen {
         let mut seen = ChangeSeen { changed: Some(vec![]), after: vec![] };
-        let is_changed = |place: &&CachedPlace| place.kind.is_dropped();
+        let is_changed = |place: &&CachedPlace| place.kind.needs_invalidation();
         let changed = places.iter().filter(is_changed);
         let named = changed.clone().filter(|place| place.name.is_some());
         let directories: BTreeSet<FileId> = named.clone().map(|place| place.directory).collect();

@@ -75,7 +75,7 @@ impl Masters {
         self.caches.on_poll(at(ms), &poll);
         match self.caches.answer(at(ms), at(ms), at(ms), &self.state, &poll, true)? {
             CacheReply::Renewed { left_ns, drops, .. } => {
-                Some((Span(left_ns), drops.iter().map(|drop| drop.number).collect()))
+                Some((Span(left_ns), drops.iter().map(|invalidation| invalidation.number).collect()))
             }
             CacheReply::NoLease { .. } => None,
             other => panic!("{other:?}"),
@@ -289,6 +289,6 @@ fn paths_share_a_directory_with_each_other_but_not_with_its_removal() {
         assert_eq!(masters.advance(one, 0, first), None);
         assert_eq!(masters.advance(other, 0, second).is_some(), waits, "{second:?} after {first:?}");
         [one, other].into_iter().for_each(|change| masters.caches.end_change(7, change));
-        assert!(masters.caches.changing.is_empty() && masters.caches.passing.is_empty());
+        assert!(masters.caches.changing.is_empty() && masters.caches.traversing.is_empty());
     }
 }

@@ -1,7 +1,7 @@
 //! Finds weaknesses that would make the next failure costly: the cluster is too small, a rack is full, or
 //! servers have addresses that only their own machine reaches. An administrator can accept the size of a small cluster.
 
-use super::{HealthCheck, LeaderView, first_of, is_low, problem};
+use super::{HealthCheck, LeaderView, abbreviated_list, is_low, problem};
 use crate::Holders;
 use crate::stores::AcceptedSize;
 use common::ServerId;
@@ -11,7 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 /// The last sentence of the remedies for a small cluster.
-const OR_ACCEPT: &str = "If the cluster is small on purpose, `cairn admin accept-size` ends this warning.";
+const ACCEPT_SIZE_HINT: &str =
+    "If the cluster is small on purpose, `cairn admin accept-size` ends this warning.";
 
 /// The host in an address of the form `host:port`.
 pub(super) fn host_of(addr: &str) -> &str {
@@ -55,7 +56,7 @@ impl HealthCheck<'_> {
 
     /// The number of chunkservers that are not lost or drained, within the root directory's label.
     pub(super) fn servers_in_use(&self) -> u64 {
-        let label = self.main_policy().0.label.unwrap_or_default();
+        let label = self.root_policy().0.label.unwrap_or_default();
         let allowed = self.stores.in_use().filter(|(id, _)| self.stores.is_in_label(*id, &label));
         allowed.map(|(_, store)| store.server).collect::<BTreeSet<ServerId>>().len() as u64
     }
@@ -63,7 +64,7 @@ impl HealthCheck<'_> {
     /// The most replicas that new files in the root directory or existing chunks want. If the root has a label, other
     /// chunks may be in racks that are not counted.
     pub(super) fn most_replicas(&self) -> u64 {
-        let (policy, wanted) = self.main_policy();
+        let (policy, wanted) = self.root_policy();
         match policy.label.is_some_and(|label| !label.is_empty()) {
             true => wanted,
             false => self
@@ -114,7 +115,7 @@ impl HealthCheck<'_> {
             .err()
             .map_or(String::new(), |why| format!(" But {}.", why.about));
         let remedy = format!(
-            "{cost}: `cairn admin token --master` prints the token with which they join.{first} {OR_ACCEPT}"
+            "{cost}: `cairn admin token --master` prints the token with which they join.{first} {ACCEPT_SIZE_HINT}"
         );
         let items = view.masters.iter().map(|(id, master)| format!("m{id} at {}", master.addr)).collect();
         Some(problem("MASTERS_FEW", Severity::Warning, voters as u64, 0, items, remedy))
@@ -126,7 +127,7 @@ impl HealthCheck<'_> {
         let (servers, wanted, least) = (self.servers_in_use(), self.most_replicas(), MIN_REPLICAS as u64);
         let needed = if wanted < least { wanted } else { wanted.max(least + 1) };
         // With even fewer servers, `SERVERS_FEW` says that nothing can be stored.
-        let can_store = servers >= self.main_policy().1.min(least);
+        let can_store = servers >= self.root_policy().1.min(least);
         if servers >= needed || !can_store || self.are_servers_accepted() {
             return None;
         }
@@ -140,7 +141,7 @@ impl HealthCheck<'_> {
             _ => "",
         };
         let remedy = format!(
-            "{lack}{cost}Add a chunkserver: `cairn admin token` prints the token with which it joins. {OR_ACCEPT}"
+            "{lack}{cost}Add a chunkserver: `cairn admin token` prints the token with which it joins. {ACCEPT_SIZE_HINT}"
         );
         let found = format!("{servers} of {needed} servers");
         Some(problem("REPLICAS_FEW", Severity::Warning, 1, 0, vec![found], remedy))
@@ -148,7 +149,7 @@ impl HealthCheck<'_> {
 
     /// Reports if the servers have space for new chunks, but in too few racks.
     fn full_racks(&self) -> Option<Problem> {
-        let (policy, _) = self.main_policy();
+        let (policy, _) = self.root_policy();
         let replicas = self.stores.replicas_for(&policy);
         let (space, spread) =
             (self.stores.space_for(replicas, &policy), self.stores.space_across_racks(replicas, &policy)?);
@@ -208,7 +209,7 @@ impl HealthCheck<'_> {
         let servers: BTreeSet<&String> = with(true).map(|(name, _)| name).collect();
         let remedy = format!(
             "Other machines cannot reach a loopback address. On the hosts of {}, set `bind` (for a master, `listen`) to an address that they can reach, and restart the server.",
-            first_of(servers)
+            abbreviated_list(servers)
         );
         let count = items.len() as u64;
         (count > 0).then(|| problem("ADDRESS_LOCAL", severity, count, 0, items, remedy))

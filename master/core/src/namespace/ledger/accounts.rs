@@ -12,11 +12,11 @@ use std::collections::BTreeMap;
 
 /// Byte totals by directory, each including its subdirectories.
 #[derive(Default)]
-struct Below(BTreeMap<FileId, u128>);
+struct SubtreeBytes(BTreeMap<FileId, u128>);
 
-impl Below {
-    fn new(state: &Metadata, amounts: impl Iterator<Item = (FileId, u128)>) -> Below {
-        let mut below = Below::default();
+impl SubtreeBytes {
+    fn new(state: &Metadata, amounts: impl Iterator<Item = (FileId, u128)>) -> SubtreeBytes {
+        let mut below = SubtreeBytes::default();
         for (directory, bytes) in amounts {
             state.tree.upwards(directory).for_each(|at| *below.0.entry(at).or_default() += bytes);
         }
@@ -30,7 +30,7 @@ impl Below {
 
 /// The bytes of unnamed and deleted files.
 #[derive(Default)]
-struct Nameless {
+struct UnnamedBytes {
     unfinished: u128,
     open: u128,
     deleted: u128,
@@ -42,16 +42,18 @@ impl Metadata {
         let buckets = self.tree.uploads().after(NOWHERE).filter(|bucket| !self.is_in_uploads(*bucket));
         let parts =
             |bucket| self.uploads_in(bucket, usize::MAX).map(|(upload, _)| self.cost(upload).bytes).sum();
-        let uploads = Below::new(self, buckets.map(|bucket| (bucket, parts(bucket))));
+        let uploads = SubtreeBytes::new(self, buckets.map(|bucket| (bucket, parts(bucket))));
         // Hide snapshot usage from limited clients: it also depends on files that have left their directory.
         let kept = self.snapshots.values().filter(|_| by.is_none());
-        let snapshots =
-            Below::new(self, kept.map(|snapshot| (snapshot.head.root, snapshot.head.kept_bytes.into())));
-        let accounts = |directory: FileId, nameless: Nameless| {
+        let snapshots = SubtreeBytes::new(
+            self,
+            kept.map(|snapshot| (snapshot.head.root, snapshot.head.kept_bytes.into())),
+        );
+        let accounts = |directory: FileId, nameless: UnnamedBytes| {
             let short = |bytes: u128| u64::try_from(bytes).unwrap_or(u64::MAX);
             Accounts {
                 unfinished: short(nameless.unfinished + uploads.of(directory)),
-                files: short(self.named_below(directory).bytes.saturating_sub(uploads.of(directory))),
+                files: short(self.usage_below(directory).bytes.saturating_sub(uploads.of(directory))),
                 open: short(nameless.open),
                 trash: short(nameless.deleted),
                 snapshots: short(snapshots.of(directory)),
@@ -59,7 +61,7 @@ impl Metadata {
         };
         let of_quota = |QuotaItem { directory, path, usage }| {
             let sums = self.ledger.sums(directory);
-            let nameless = Nameless {
+            let nameless = UnnamedBytes {
                 unfinished: (sums.unfinished + sums.silent_puts).bytes,
                 open: sums.open.bytes,
                 deleted: sums.deleted.bytes,
@@ -69,18 +71,18 @@ impl Metadata {
         let quotas = self.quotas_for(by, after, limit.clamp(1, LIST_PAGE_MAX) as usize);
         let shows_cluster = after == NOWHERE && by.is_none_or(|by| by.root == ROOT);
         AccountsPage {
-            cluster: shows_cluster.then(|| accounts(ROOT, self.all_nameless(now_ns))),
+            cluster: shows_cluster.then(|| accounts(ROOT, self.all_unnamed_bytes(now_ns))),
             quotas: quotas.into_iter().map(of_quota).collect(),
         }
     }
 
     /// Adds up all unnamed and deleted files, whether a quota applies or not.
-    fn all_nameless(&self, now_ns: u64) -> Nameless {
+    fn all_unnamed_bytes(&self, now_ns: u64) -> UnnamedBytes {
         let reported_ns = now_ns.saturating_sub(ORPHAN_UNEXTENDED_FULL_MS * 1_000_000);
         let is_top = |id: &FileId| self.tree.inodes().get(id).is_some_and(|inode| inode.parent == NOWHERE);
         let trashed = self.trash.files().filter(|id| is_top(id) && !self.unnamed.contains(*id));
         let mut all =
-            Nameless { deleted: trashed.map(|id| self.cost(id).bytes).sum(), ..Nameless::default() };
+            UnnamedBytes { deleted: trashed.map(|id| self.cost(id).bytes).sum(), ..UnnamedBytes::default() };
         for (id, (at_ns, why)) in self.unnamed.iter().filter(|(id, _)| self.tree.inodes().contains_key(id)) {
             let bytes = self.cost(id).bytes;
             if matches!(why, UnnamedReason::Upload | UnnamedReason::Put) {
@@ -92,6 +94,6 @@ impl Metadata {
                 *at_ns >= reported_ns && self.tree.file(id).is_some() && self.tree.top_of(id) != ROOT;
             all.open += if is_open { bytes } else { 0 };
         }
-        Nameless { deleted: all.deleted.saturating_sub(all.open), ..all }
+        UnnamedBytes { deleted: all.deleted.saturating_sub(all.open), ..all }
     }
 }

@@ -7,7 +7,7 @@ use common::FileId;
 use imbl::{OrdMap, OrdSet};
 use std::collections::BTreeSet;
 
-const LAST: FileId = FileId(u64::MAX);
+const FILE_ID_MAX: FileId = FileId(u64::MAX);
 
 /// The quotas to which an inode without a name is charged.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -27,14 +27,14 @@ pub(crate) struct Put {
 
 /// A compact `Totals` with 64-bit bytes. Only trees of sparse files can saturate it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Amount {
+pub(crate) struct CompactTotals {
     entries: u64,
     bytes: u64,
 }
 
-impl Amount {
-    pub fn of(totals: Totals) -> Amount {
-        Amount { entries: totals.entries, bytes: totals.bytes.try_into().unwrap_or(u64::MAX) }
+impl CompactTotals {
+    pub fn of(totals: Totals) -> CompactTotals {
+        CompactTotals { entries: totals.entries, bytes: totals.bytes.try_into().unwrap_or(u64::MAX) }
     }
 
     pub fn totals(self) -> Totals {
@@ -44,7 +44,7 @@ impl Amount {
 
 /// Why an inode has no name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Purpose {
+pub(crate) enum Account {
     Unfinished,
     /// A put whose writer has stopped renewing it. The program may have died, or only be paused.
     SilentPut,
@@ -58,11 +58,11 @@ pub(crate) enum Purpose {
 /// The amounts that one unnamed inode contributes to its quotas' sums.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Booking {
-    pub purpose: Purpose,
+    pub account: Account,
     /// The files that are reported as open.
-    pub open: Amount,
+    pub open: CompactTotals,
     /// Everything that is not reported as open.
-    pub rest: Amount,
+    pub rest: CompactTotals,
     /// The bytes of `open` and `rest` that are extended attributes.
     pub attribute_bytes: u64,
 }
@@ -70,13 +70,13 @@ pub(crate) struct Booking {
 impl Booking {
     /// The bytes that count towards quotas if this is an active put, otherwise 0.
     pub fn unfinished_bytes(&self) -> u128 {
-        if self.purpose == Purpose::Unfinished { self.rest.totals().bytes } else { 0 }
+        if self.account == Account::Unfinished { self.rest.totals().bytes } else { 0 }
     }
 }
 
 /// The totals of the unnamed and deleted inodes that are charged to one quota.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Sums {
+pub(crate) struct QuotaSums {
     /// Active puts. Only their bytes count: a put becomes an entry when it gets its name.
     pub unfinished: Totals,
     pub silent_puts: Totals,
@@ -97,7 +97,7 @@ pub(crate) struct Ledger {
     reports_by_time: OrdSet<(u64, FileId, FileId)>,
     /// The files of puts, by quota.
     puts: OrdSet<(FileId, FileId)>,
-    sums: OrdMap<FileId, Sums>,
+    sums: OrdMap<FileId, QuotaSums>,
     /// The charges whose bookings must be recomputed at the end of the current log entry.
     touched: BTreeSet<FileId>,
     /// Whether changes are being applied that no quota may refuse. It is false between log entries.
@@ -121,13 +121,13 @@ impl Ledger {
         self.charges.get(&id).map(|(_, booking)| *booking).unwrap_or_default()
     }
 
-    pub fn sums(&self, quota: FileId) -> Sums {
+    pub fn sums(&self, quota: FileId) -> QuotaSums {
         self.sums.get(&quota).copied().unwrap_or_default()
     }
 
     /// The files of the puts that are charged to a quota.
     pub fn puts_of(&self, quota: FileId) -> impl Iterator<Item = (FileId, &Put)> {
-        let files = self.puts.range((quota, FileId(0))..=(quota, LAST));
+        let files = self.puts.range((quota, FileId(0))..=(quota, FILE_ID_MAX));
         files.filter_map(|(_, file)| Some((*file, self.charge(*file)?.put.as_deref()?)))
     }
 
@@ -173,32 +173,32 @@ impl Ledger {
         let Some((charge, old)) = self.charges.get(&id).filter(|(_, old)| *old != new).cloned() else {
             return;
         };
-        self.post(&charge.quotas, old, |sum, amount| sum - amount);
-        self.post(&charge.quotas, new, |sum, amount| sum + amount);
+        self.apply_to_sums(&charge.quotas, old, |sum, amount| sum - amount);
+        self.apply_to_sums(&charge.quotas, new, |sum, amount| sum + amount);
         self.charges.insert(id, (charge, new));
     }
 
-    fn post(&mut self, quotas: &[FileId], booking: Booking, apply: fn(Totals, Totals) -> Totals) {
-        let mut change = |quota: FileId, sum: fn(&mut Sums) -> &mut Totals, amount: Totals| {
+    fn apply_to_sums(&mut self, quotas: &[FileId], booking: Booking, apply: fn(Totals, Totals) -> Totals) {
+        let mut change = |quota: FileId, sum: fn(&mut QuotaSums) -> &mut Totals, amount: Totals| {
             if amount == Totals::NOTHING {
                 return;
             }
             let mut sums = self.sums.remove(&quota).unwrap_or_default();
             *sum(&mut sums) = apply(*sum(&mut sums), amount);
-            if sums != Sums::default() {
+            if sums != QuotaSums::default() {
                 self.sums.insert(quota, sums);
             }
         };
         for quota in quotas.iter().copied() {
-            match booking.purpose {
-                Purpose::Unfinished => change(quota, |sums| &mut sums.unfinished, booking.rest.totals()),
-                Purpose::SilentPut => change(quota, |sums| &mut sums.silent_puts, booking.rest.totals()),
+            match booking.account {
+                Account::Unfinished => change(quota, |sums| &mut sums.unfinished, booking.rest.totals()),
+                Account::SilentPut => change(quota, |sums| &mut sums.silent_puts, booking.rest.totals()),
                 _ => change(quota, |sums| &mut sums.deleted, booking.rest.totals()),
             }
             change(quota, |sums| &mut sums.open, booking.open.totals());
             change(quota, |sums| &mut sums.deleted_attributes, Totals::of_bytes(booking.attribute_bytes));
         }
-        if let Purpose::TrashOf(quota) = booking.purpose {
+        if let Account::TrashOf(quota) = booking.account {
             change(quota, |sums| &mut sums.own_trash, booking.rest.totals());
         }
     }
@@ -220,7 +220,7 @@ impl Ledger {
 
     /// The open files that a charge covers, with the times of their reports.
     pub fn reports_in(&self, top: FileId) -> impl Iterator<Item = (FileId, u64)> {
-        self.reports.range((top, FileId(0))..=(top, LAST)).map(|((_, file), at_ns)| (*file, *at_ns))
+        self.reports.range((top, FileId(0))..=(top, FILE_ID_MAX)).map(|((_, file), at_ns)| (*file, *at_ns))
     }
 
     /// Records that a file is open, if the inode at the top of its tree has a charge.

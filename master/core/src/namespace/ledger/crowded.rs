@@ -15,7 +15,7 @@ use std::ops::Bound;
 const ROUND_STEPS: usize = 50_000;
 /// A search that has reached the end of a long trash restarts after this time, because chunks move and
 /// snapshots are deleted.
-const AGAIN_NS: u64 = 60_000_000_000;
+const RESTART_AFTER_NS: u64 = 60_000_000_000;
 /// A chunk takes at least this much space, in bytes. The masters may not know the length of an open one.
 const CHUNK_BYTES_MIN: u64 = 4096;
 
@@ -63,14 +63,14 @@ impl CrowdedSearch {
         if round.excess.is_empty() {
             return CrowdedFinding::default();
         }
-        let is_old = self.ended_ns.is_some_and(|at| claimed_ns > at.saturating_add(AGAIN_NS));
+        let is_old = self.ended_ns.is_some_and(|at| claimed_ns > at.saturating_add(RESTART_AFTER_NS));
         if is_old {
             *self = CrowdedSearch::default();
         } else if round.excess.keys().any(|store| !self.stores.contains(store)) {
             *self = CrowdedSearch { stores: std::mem::take(&mut self.stores), ..CrowdedSearch::default() };
         }
         self.stores.extend(round.excess.keys());
-        round.count_surplus_of_tenants();
+        round.count_trash_over_quota();
         let puts = state.silent_puts(claimed_ns).filter(|file| round.count_data(*file));
         let mut reclaim = Reclaim { claimed_ns, puts: puts.take(RECLAIMED_MAX).collect(), trash: vec![] };
         round.steps_left = ROUND_STEPS;
@@ -96,8 +96,8 @@ impl CrowdedSearch {
             }
             let resumed = interrupted.take().filter(|walk| walk.entry == *key);
             let (is_resumed, is_due) = (resumed.is_some(), key.0 < reclaim.claimed_ns);
-            let (is_of_use, rest) = round.search(*key, resumed);
-            match (is_of_use, is_due) {
+            let (frees_space, rest) = round.search(*key, resumed);
+            match (frees_space, is_due) {
                 (true, true) => reclaim.trash.push(*key),
                 (true, false) => return false,
                 (false, true) if rest.is_none() => passed = *key,
@@ -117,9 +117,9 @@ impl CrowdedSearch {
 impl Round<'_> {
     /// Subtracts the deleted data that exceeds the trash limits of quotas. That data is purged once open
     /// files are reported, and must not cost other tenants their trash meanwhile.
-    fn count_surplus_of_tenants(&mut self) {
+    fn count_trash_over_quota(&mut self) {
         let state = self.state;
-        let mut beyond = state.trash.quotas().flat_map(|quota| state.trash_beyond(quota, u64::MAX));
+        let mut beyond = state.trash.quotas().flat_map(|quota| state.trash_over_quota(quota, u64::MAX));
         while let Some(entry) = beyond.next().filter(|_| self.steps_left > 0) {
             self.search(entry, None);
         }
@@ -136,29 +136,29 @@ impl Round<'_> {
     fn search(&mut self, entry: TrashKey, resumed: Option<Walk>) -> (bool, Option<Walk>) {
         let tree = &self.state.tree;
         self.steps_left = self.steps_left.saturating_sub(1);
-        if !tree.inodes().contains_key(&entry.1) || self.state.is_spare_name(entry) {
+        if !tree.inodes().contains_key(&entry.1) || self.state.is_extra_link(entry) {
             return (false, None);
         }
         if !tree.is_directory(entry.1) {
             return (self.count_deleted(entry.1), None);
         }
         let mut walk = resumed.unwrap_or_else(|| Walk { entry, directories: vec![(entry.1, vec![])] });
-        let mut is_of_use = false;
+        let mut frees_space = false;
         while let Some((directory, from)) = walk.directories.pop() {
             let rest = tree.dentries().range((directory, Name::new(&from))..);
             for ((_, name), child) in rest.take_while(|((at, _), _)| *at == directory) {
                 if self.steps_left == 0 {
                     walk.directories.push((directory, name.bytes().to_vec()));
-                    return (is_of_use, Some(walk));
+                    return (frees_space, Some(walk));
                 }
                 self.steps_left -= 1;
                 match tree.is_directory(*child) {
                     true => walk.directories.push((*child, vec![])),
-                    false => is_of_use |= self.count_deleted(*child),
+                    false => frees_space |= self.count_deleted(*child),
                 }
             }
         }
-        (is_of_use, None)
+        (frees_space, None)
     }
 
     /// Like `count_data`, unless the file would stay: because it is open, or has a name that is not deleted.
@@ -175,7 +175,7 @@ impl Round<'_> {
         let state = self.state;
         let parts = state.tree.file(file).map_or(&[][..], |body| body.parts());
         self.steps_left = self.steps_left.saturating_sub(parts.len());
-        let mut is_of_use = false;
+        let mut frees_space = false;
         for part in parts {
             let Some(chunk) = state.chunks.get(&part.handle) else { continue };
             let holders = state.chunks.holders(chunk);
@@ -192,8 +192,8 @@ impl Round<'_> {
                 let left = self.excess.remove(store).unwrap_or(0).saturating_sub(bytes.max(CHUNK_BYTES_MIN));
                 self.excess.extend((left > 0).then_some((*store, left)));
             }
-            is_of_use = true;
+            frees_space = true;
         }
-        is_of_use
+        frees_space
     }
 }

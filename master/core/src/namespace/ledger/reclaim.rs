@@ -1,7 +1,7 @@
 //! Deletes trash and unfinished puts early. The leader chooses them: here for quotas, and in `crowded.rs` for
 //! full stores. Applying its log entry only checks that clients have had time to report the files as in use.
 
-use crate::namespace::ledger::books::Purpose;
+use crate::namespace::ledger::books::Account;
 use crate::namespace::trash::TrashKey;
 use crate::tree::totals::Totals;
 use crate::{Metadata, Reclaim};
@@ -18,14 +18,14 @@ impl Metadata {
     /// The command that trims each quota's trash and expires old reports, if there is work. `claimed_ns` is
     /// from `claimed_before`.
     pub fn reclaim_for_quotas(&self, claimed_ns: u64) -> Option<Reclaim> {
-        let beyond = self.trash.quotas().flat_map(|quota| self.trash_beyond(quota, claimed_ns));
+        let beyond = self.trash.quotas().flat_map(|quota| self.trash_over_quota(quota, claimed_ns));
         let trash: Vec<TrashKey> = beyond.take(RECLAIMED_MAX).collect();
         let is_idle = trash.is_empty() && self.ledger.report_before(claimed_ns).is_none();
         (!is_idle).then_some(Reclaim { claimed_ns, trash, puts: vec![] })
     }
 
     /// The oldest entries by which a quota's trash exceeds its limits. The newest entry always stays.
-    pub(super) fn trash_beyond(&self, quota: FileId, claimed_ns: u64) -> impl Iterator<Item = TrashKey> {
+    pub(super) fn trash_over_quota(&self, quota: FileId, claimed_ns: u64) -> impl Iterator<Item = TrashKey> {
         let limits = || self.quotas_above(quota).filter_map(|at| self.quotas.get(&at));
         let nearest = |limit: fn(&Quota) -> Option<u64>| limits().find_map(limit);
         let (entries_max, bytes_max) = (nearest(|quota| quota.entries), nearest(|quota| quota.bytes));
@@ -36,7 +36,7 @@ impl Metadata {
                 || bytes_max.is_some_and(|max| kept.bytes > max.into());
             let goes = is_over && names > 1 && key.0 < claimed_ns && !Mutant::TrashUnlimited.on();
             let booking = self.ledger.booking(key.1);
-            let has_data = booking.purpose == Purpose::TrashOf(quota) && !self.is_spare_name(*key);
+            let has_data = booking.account == Account::TrashOf(quota) && !self.is_extra_link(*key);
             (names, kept) =
                 (names - 1, kept - if has_data { booking.rest.totals() } else { Totals::NOTHING });
             goes
@@ -57,7 +57,7 @@ impl Metadata {
             self.ledger.drop_report(top, file);
         }
         for key in reclaim.trash.iter().copied().filter(|key| (1..claimed_ns).contains(&key.0)) {
-            self.end_trashed(key);
+            self.expire_trashed(key);
         }
         for file in reclaim.puts.iter().copied() {
             if self.unnamed.is_put_before(file, claimed_ns) {

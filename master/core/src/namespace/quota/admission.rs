@@ -7,17 +7,17 @@ use common::{Code, Feature, FileId, Refusal};
 
 /// The usage that a change would remove from and add to a quota.
 #[derive(Clone, Copy)]
-pub(crate) struct Demand<'a> {
+pub(crate) struct QuotaDemand<'a> {
     pub minus: Totals,
     pub plus: Totals,
-    pub goal: Goal<'a>,
+    pub kind: DemandKind<'a>,
     /// Whether `plus` has extended attributes that are new in the cluster.
     pub adds_attributes: bool,
 }
 
 /// What the added entries and bytes are for.
 #[derive(Clone, Copy)]
-pub(crate) enum Goal<'a> {
+pub(crate) enum DemandKind<'a> {
     Other,
     /// Data that is already stored gets a name in this directory. Unfinished puts are ignored, so that the
     /// first of several concurrent puts to finish succeeds.
@@ -31,9 +31,9 @@ pub(crate) enum Goal<'a> {
     },
 }
 
-impl Demand<'_> {
-    pub fn new(minus: Totals, plus: Totals) -> Demand<'static> {
-        Demand { minus, plus, goal: Goal::Other, adds_attributes: false }
+impl QuotaDemand<'_> {
+    pub fn new(minus: Totals, plus: Totals) -> QuotaDemand<'static> {
+        QuotaDemand { minus, plus, kind: DemandKind::Other, adds_attributes: false }
     }
 }
 
@@ -49,14 +49,14 @@ impl Metadata {
     }
 
     /// The quota usage of all named inodes below a directory.
-    pub(crate) fn named_below(&self, directory: FileId) -> Totals {
+    pub(crate) fn usage_below(&self, directory: FileId) -> Totals {
         self.tree.totals_of(directory) + self.attribute_cost(self.tree.attribute_bytes_below(directory))
     }
 
     /// The total usage of a directory's quota, before the credit for replaced data (`credit.rs`).
     pub(crate) fn counted(&self, quota: FileId) -> Totals {
         let sums = self.ledger.sums(quota);
-        self.named_below(quota) + sums.open + sums.unfinished
+        self.usage_below(quota) + sums.open + sums.unfinished
     }
 
     /// Checks the quotas for a change in a directory that removes `minus` and adds `plus`. `skip` selects directories whose totals the change does not raise.
@@ -70,7 +70,7 @@ impl Metadata {
         if self.quotas.is_empty() {
             return Ok(());
         }
-        let demand = Demand::new(minus, plus);
+        let demand = QuotaDemand::new(minus, plus);
         self.tree.upwards(directory).filter(|at| !skip(*at)).try_for_each(|at| self.check_quota(at, &demand))
     }
 
@@ -84,22 +84,22 @@ impl Metadata {
             let open = if is_charged { self.ledger.booking(id).open.totals() } else { Totals::NOTHING };
             self.check_quota(
                 at,
-                &Demand { goal: Goal::Name { directory }, ..Demand::new(minus + open, plus) },
+                &QuotaDemand { kind: DemandKind::Name { directory }, ..QuotaDemand::new(minus + open, plus) },
             )
         })
     }
 
     /// Checks that a put of this many bytes may begin.
     pub(crate) fn may_put(&self, destination: &Destination, bytes: u64) -> Answer<()> {
-        let goal = Goal::Put { destination, bytes: 0 };
-        let demand = Demand { goal, ..Demand::new(Totals::NOTHING, Totals::of_bytes(bytes)) };
+        let kind = DemandKind::Put { destination, bytes: 0 };
+        let demand = QuotaDemand { kind, ..QuotaDemand::new(Totals::NOTHING, Totals::of_bytes(bytes)) };
         self.quotas_to_charge(destination.directory())
             .iter()
             .try_for_each(|at| self.check_quota(*at, &demand))
     }
 
     /// Checks a change of the data or the extended attributes of an inode, with a name or without.
-    pub(crate) fn may_change(&self, id: FileId, mut demand: Demand) -> Answer<()> {
+    pub(crate) fn may_change(&self, id: FileId, mut demand: QuotaDemand) -> Answer<()> {
         if self.quotas.is_empty() || demand.plus.bytes <= demand.minus.bytes {
             return Ok(());
         }
@@ -110,8 +110,8 @@ impl Metadata {
             let (bytes, after) =
                 (self.ledger.booking(id).unfinished_bytes(), self.cost(id) + demand.plus - demand.minus);
             let plus = Totals { entries: 0, bytes: after.bytes.saturating_sub(bytes) };
-            let goal = Goal::Put { destination: &put.destination, bytes };
-            let demand = Demand { minus: Totals::NOTHING, plus, goal, ..demand };
+            let kind = DemandKind::Put { destination: &put.destination, bytes };
+            let demand = QuotaDemand { minus: Totals::NOTHING, plus, kind, ..demand };
             return charge.quotas.iter().try_for_each(|at| self.check_quota(*at, &demand));
         }
         demand.plus.bytes += self.unreported_bytes(id);
@@ -131,7 +131,7 @@ impl Metadata {
     }
 
     /// Checks the quota of one directory, if it has one.
-    pub(crate) fn check_quota(&self, directory: FileId, demand: &Demand) -> Answer<()> {
+    pub(crate) fn check_quota(&self, directory: FileId, demand: &QuotaDemand) -> Answer<()> {
         let Some(quota) = self.quotas.get(&directory).filter(|_| !self.ledger.waives_limits()) else {
             return Ok(());
         };
@@ -146,7 +146,7 @@ impl Metadata {
             ));
         }
         let ignored =
-            if matches!(demand.goal, Goal::Name { .. }) { sums.unfinished } else { Totals::NOTHING };
+            if matches!(demand.kind, DemandKind::Name { .. }) { sums.unfinished } else { Totals::NOTHING };
         let mut before = self.counted(directory) - ignored;
         let mut after = before + demand.plus - demand.minus;
         let mut entries = quota.entries.filter(|max| after.entries > before.entries.max(*max));
@@ -157,7 +157,7 @@ impl Metadata {
             after = after - self.credit(directory, demand, demand.plus - demand.minus);
             // Where a quota is exceeded, only a put gets credit, and only while the other puts have theirs. A tenant could
             // otherwise rename one object again and again, and get its credit each time.
-            let is_put = matches!(demand.goal, Goal::Put { .. });
+            let is_put = matches!(demand.kind, DemandKind::Put { .. });
             let tolerated = if is_put { before.bytes.min(without_puts.bytes) } else { 0 };
             entries = entries.filter(|max| after.entries > *max);
             bytes = bytes.filter(|max| after.bytes > tolerated.max((*max).into()));

@@ -9,7 +9,7 @@
 //!
 //! Credit is only computed when a quota would otherwise refuse a change, so it needs no state.
 
-use super::admission::{Demand, Goal};
+use super::admission::{DemandKind, QuotaDemand};
 use crate::Metadata;
 use crate::tree::Tree;
 use crate::tree::inode::NOWHERE;
@@ -28,11 +28,11 @@ const SEARCHED_MAX: usize = 5000;
 
 /// The remaining work budget of a check. It is needed because tenants choose the depth of their directories
 /// and keys.
-struct Steps(usize);
+struct SearchBudget(usize);
 
-impl Steps {
+impl SearchBudget {
     /// Deducts the depth of `directory` and the components of `path`. Returns whether any budget is left.
-    fn pay(&mut self, tree: &Tree, directory: FileId, path: &[u8]) -> bool {
+    fn spend(&mut self, tree: &Tree, directory: FileId, path: &[u8]) -> bool {
         let names = path.iter().filter(|byte| **byte == b'/').count() + path.len() / NAME_BYTES_MAX;
         self.0 = self.0.saturating_sub(tree.upwards(directory).take(self.0).count() + names);
         self.0 > 0
@@ -64,7 +64,7 @@ impl Destination {
     }
 
     /// Resolves the destination again, since missing directories may have been created.
-    fn now(&self, tree: &Tree) -> Destination {
+    fn resolve_again(&self, tree: &Tree) -> Destination {
         Destination::of_key(tree, self.directory, &self.rest)
     }
 
@@ -75,13 +75,13 @@ impl Destination {
 
 /// The bytes of the uploads and puts that compete for one destination.
 #[derive(Default)]
-struct Rivals {
+struct CompetingWrites {
     uploads: u128,
     puts: u128,
     largest_put: u128,
 }
 
-impl Rivals {
+impl CompetingWrites {
     /// The bytes that the quota does not count, given the size of the existing object.
     fn credit(&self, object: u128) -> u128 {
         let other_puts = self.puts.saturating_sub(self.largest_put);
@@ -91,40 +91,43 @@ impl Rivals {
 }
 
 impl Metadata {
-    /// The credit of a quota for a change with this goal, after the change has added `added`.
-    pub(super) fn credit(&self, quota: FileId, demand: &Demand, added: Totals) -> Totals {
-        let mut rivals: BTreeMap<Destination, Rivals> = BTreeMap::new();
+    /// The credit of a quota for a change with this demand, after the change has added `added`.
+    pub(super) fn credit(&self, quota: FileId, demand: &QuotaDemand, added: Totals) -> Totals {
+        let mut rivals: BTreeMap<Destination, CompetingWrites> = BTreeMap::new();
         let mut entries = 0;
         // The quota is usually that of the bucket, so that comes first.
-        let [mut for_buckets, mut for_uploads, mut for_puts] = [SEARCHED_MAX; 3].map(Steps);
-        let others =
-            self.tree.uploads().after(NOWHERE).take_while(|bucket| for_buckets.pay(&self.tree, *bucket, b""));
+        let [mut for_buckets, mut for_uploads, mut for_puts] = [SEARCHED_MAX; 3].map(SearchBudget);
+        let others = self
+            .tree
+            .uploads()
+            .after(NOWHERE)
+            .take_while(|bucket| for_buckets.spend(&self.tree, *bucket, b""));
         let others = others.filter(|bucket| *bucket != quota && self.tree.encloses(quota, *bucket));
         let buckets = std::iter::once(quota).chain(others).filter(|bucket| !self.is_in_uploads(*bucket));
         let uploads = buckets.flat_map(|bucket| {
             self.uploads_in(bucket, SEARCHED_MAX).enumerate().map(move |(n, upload)| (bucket, n == 0, upload))
         });
-        let uploads = uploads.take_while(|(bucket, _, (_, key))| for_uploads.pay(&self.tree, *bucket, key));
+        let uploads = uploads.take_while(|(bucket, _, (_, key))| for_uploads.spend(&self.tree, *bucket, key));
         for (bucket, is_first, (upload, key)) in uploads {
-            let is_goal = matches!(demand.goal, Goal::Name { directory, .. } if directory == upload);
+            let is_goal = matches!(demand.kind, DemandKind::Name { directory, .. } if directory == upload);
             let parts = self.tree.totals_of(upload) + if is_goal { added } else { Totals::NOTHING };
             // The bucket's uploads directory does not count as an entry either.
             entries +=
                 u128::from(parts.entries).min(parts.bytes / PART_BYTES_MIN + 1) as u64 + u64::from(is_first);
             rivals.entry(Destination::of_key(&self.tree, bucket, key)).or_default().uploads += parts.bytes;
         }
-        if !matches!(demand.goal, Goal::Name { .. }) {
+        if !matches!(demand.kind, DemandKind::Name { .. }) {
             for (file, put) in self.ledger.puts_of(quota) {
-                if !for_puts.pay(&self.tree, put.destination.directory, &put.destination.rest) {
+                if !for_puts.spend(&self.tree, put.destination.directory, &put.destination.rest) {
                     break;
                 }
                 let bytes = self.ledger.booking(file).unfinished_bytes();
-                let rivals = rivals.entry(put.destination.now(&self.tree)).or_default();
+                let rivals = rivals.entry(put.destination.resolve_again(&self.tree)).or_default();
                 (rivals.puts, rivals.largest_put) = (rivals.puts + bytes, rivals.largest_put.max(bytes));
             }
         }
-        if let Goal::Put { destination, bytes } = demand.goal {
-            let rivals = rivals.entry(destination.now(&self.tree)).or_default();
+        if let DemandKind::Put { destination, bytes } = demand.kind {
+            let rivals = rivals.entry(destination.resolve_again(&self.tree)).or_default();
             rivals.puts += added.bytes;
             rivals.largest_put = rivals.largest_put.max(bytes + added.bytes);
         }

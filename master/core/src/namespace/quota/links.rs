@@ -3,7 +3,7 @@
 //! of names, the files that it affects get such a directory. The change is refused if that exceeds a quota, or if a file
 //! would have names under two quotas of which neither contains the other.
 
-use crate::requests::{Description, Use, UsedPath};
+use crate::requests::{Description, PathUse, UsedPath};
 use crate::tree::route;
 use crate::{Answer, Metadata, ROOT};
 use common::wire::client_master::Mutation;
@@ -23,7 +23,7 @@ impl Metadata {
     /// Whether `count_links` needs the state from before a change.
     pub(crate) fn may_move_links(&self, mutation: &Mutation, change: &Description) -> bool {
         let has_links = |used: &UsedPath| match self.tree.resolve(&used.path) {
-            Ok(id) if self.tree.is_directory(id) => matches!(used.how, Use::Moves | Use::RemovesTree),
+            Ok(id) if self.tree.is_directory(id) => matches!(used.how, PathUse::Moves | PathUse::RemovesTree),
             Ok(id) => self.tree.names(id) > 1,
             Err(_) => false,
         };
@@ -76,7 +76,7 @@ impl Metadata {
             let route = route(&used.path).ok()?;
             self.tree.walk(route.from, route.names.split_last()?.1, &used.path).ok()
         });
-        let mut concerned: BTreeSet<FileId> = directories.flat_map(|at| self.quotas_over(at)).collect();
+        let mut affected: BTreeSet<FileId> = directories.flat_map(|at| self.quotas_over(at)).collect();
         for file in files.iter().copied() {
             let (old, new) = (before.quotas_of_names(file), self.quotas_of_names(file));
             // Quotas that contained each other can have become separate. A file that had such names before may keep them.
@@ -87,9 +87,9 @@ impl Metadata {
             if !self.counts_for(file, &new) {
                 return Err(Refusal::of_separate_quotas());
             }
-            concerned.extend(new.difference(&old));
+            affected.extend(new.difference(&old));
         }
-        concerned.into_iter().try_for_each(|directory| {
+        affected.into_iter().try_for_each(|directory| {
             let (old, new) = (before.counted(directory), self.counted(directory));
             before.within_quotas(directory, old, new, |at| at != directory)
         })
@@ -128,7 +128,7 @@ impl Metadata {
         }
         if chosen != owner {
             // Programs see no change of the file, so mounts have nothing to invalidate.
-            self.tree.count_in(file, chosen);
+            self.tree.move_usage_to(file, chosen);
         }
     }
 

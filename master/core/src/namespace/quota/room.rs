@@ -1,6 +1,6 @@
 //! How much more a directory or a file can take, within its quotas and on the stores that it uses.
 
-use super::admission::Demand;
+use super::admission::QuotaDemand;
 use crate::tree::inode::FileBody;
 use crate::tree::totals::Totals;
 use crate::{Answer, Metadata, ROOT, require};
@@ -10,11 +10,11 @@ use common::{ChunkHandle, Code, Feature, FileId, Refusal};
 use std::ops::Range;
 
 /// Writers may extend any file by 1/n of the remaining quota before they must ask the masters again.
-const SHARES: u64 = 64;
+const FREE_QUOTA_DIVISOR: u64 = 64;
 /// Chunks that are shortened for a quota have a multiple of this length, in bytes.
-const SHORT_UNIT: u64 = 64 * 1024;
+const SHORT_CHUNK_UNIT: u64 = 64 * 1024;
 /// A trash with more entries than this is not added up for a request.
-const WEIGHED_MAX: usize = 10_000;
+const TRASH_SUMMED_MAX: usize = 10_000;
 
 impl Metadata {
     /// The length up to which the last chunk of a file may grow, as its writers are told. Within a chunk,
@@ -32,22 +32,23 @@ impl Metadata {
         let earned =
             if self.rules.has(Feature::GrowingChunks) { (file.length() - last).min(free / 2) } else { 0 };
         // Keep a minimum near the usual write size, because each new chunk takes a request to the masters.
-        let share = (earned.max(free / SHARES) / SHORT_UNIT * SHORT_UNIT).max(SHORT_UNIT);
+        let share = (earned.max(free / FREE_QUOTA_DIVISOR) / SHORT_CHUNK_UNIT * SHORT_CHUNK_UNIT)
+            .max(SHORT_CHUNK_UNIT);
         // Existing data of the last chunk can still be overwritten.
         let bytes = share.max(last);
         // Avoid lengths that a policy can set, so that a mount can tell that the file's other chunks may be
         // longer.
         let is_whole = bytes.is_multiple_of(CHUNK_BYTES_UNIT);
-        (if is_whole { bytes + SHORT_UNIT } else { bytes }).min(whole)
+        (if is_whole { bytes + SHORT_CHUNK_UNIT } else { bytes }).min(whole)
     }
 
     /// Of the quotas that limit the bytes of an inode, the one with the least left: its limit, and what is left without any
     /// credit.
     fn tightest_quota(&self, id: FileId) -> Option<Space> {
-        self.tightest_with(id, |_| 0)
+        self.tightest_quota_with_credit(id, |_| 0)
     }
 
-    fn tightest_with(&self, id: FileId, credit: impl Fn(FileId) -> u128) -> Option<Space> {
+    fn tightest_quota_with_credit(&self, id: FileId, credit: impl Fn(FileId) -> u128) -> Option<Space> {
         let unreported = self.unreported_bytes(id);
         let limits = self.quotas_above(id).filter_map(|at| {
             let total = self.quotas.get(&at)?.bytes?;
@@ -67,11 +68,11 @@ impl Metadata {
             None => self.tree.policy_of(ROOT),
         };
         let space = self.stores.space_for(self.stores.replicas_for(&policy), &policy);
-        let nothing = Demand::new(Totals::NOTHING, Totals::NOTHING);
+        let nothing = QuotaDemand::new(Totals::NOTHING, Totals::NOTHING);
         let credit = |at| {
             if self.rules.has(Feature::Ledger) { self.credit(at, &nothing, nothing.plus).bytes } else { 0 }
         };
-        Ok(match self.tightest_with(id, credit) {
+        Ok(match self.tightest_quota_with_credit(id, credit) {
             Some(quota) if quota.free < space.free => quota,
             Some(quota) => Space { total: quota.total.min(space.total), ..space },
             None => space,
@@ -79,7 +80,7 @@ impl Metadata {
     }
 
     /// Answers `MasterRequest::RoomFor`. Quotas count holes already, but stores need space for them.
-    pub(crate) fn has_room_for(&self, id: FileId, known_length: u64, range: Range<u64>) -> Answer<()> {
+    pub(crate) fn check_space_for(&self, id: FileId, known_length: u64, range: Range<u64>) -> Answer<()> {
         let file = self.tree.file(id).ok_or_else(|| Refusal::new(Code::NoSuchFileId, id))?;
         let length = known_length.max(file.length());
         if range.end > length {
@@ -101,8 +102,9 @@ impl Metadata {
 
     /// Whether the trash may hold at least this many bytes, which would be freed for a writer.
     fn trash_may_have(&self, bytes: u64) -> bool {
-        let deleted = self.trash.files().take(WEIGHED_MAX).filter(|id| self.tree.inodes().contains_key(id));
-        self.trash_count() > WEIGHED_MAX as u64
+        let deleted =
+            self.trash.files().take(TRASH_SUMMED_MAX).filter(|id| self.tree.inodes().contains_key(id));
+        self.trash_count() > TRASH_SUMMED_MAX as u64
             || deleted.map(|id| self.tree.weight(id).bytes).sum::<u128>() >= bytes.into()
     }
 }

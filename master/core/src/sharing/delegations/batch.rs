@@ -35,7 +35,7 @@ impl Metadata {
         let is_next = number == last + 1 || Mutant::BatchTwice.on();
         let done = match is_next && changes.len() <= BATCH_CHANGES_MAX {
             true => changes.iter().try_for_each(|change| {
-                self.judge_delegated(by, change)?;
+                self.check_delegated_change(by, change)?;
                 // Quotas must not refuse a change that a program has already seen succeed.
                 self.ledger.waive_limits(true);
                 let done = self.change_delegated(holder, change);
@@ -55,7 +55,7 @@ impl Metadata {
 
     /// Refuses a change outside a limited client's root, and a rename between quotas. A correct mount sends
     /// neither.
-    fn judge_delegated(&self, by: Option<&Limits>, change: &Change) -> Answer<()> {
+    fn check_delegated_change(&self, by: Option<&Limits>, change: &Change) -> Answer<()> {
         let inodes = match &change.kind {
             ChangeKind::Make { place, .. } | ChangeKind::Unlink { place } => [place.directory; 2],
             ChangeKind::Name { file, place, .. } | ChangeKind::Link { file, place } => {
@@ -112,7 +112,7 @@ impl Metadata {
             ChangeKind::Rename { from, to } => {
                 let (old, new) = (self.path_delegated_to(holder, from)?, self.path_delegated_to(holder, to)?);
                 self.must_hold_directory_at(holder, to)?;
-                self.rename(None, &old, &new, Some(ReplacedFile::Goes), now)?;
+                self.rename(None, &old, &new, Some(ReplacedFile::Discarded), now)?;
             }
             ChangeKind::Unlink { place } => {
                 let path = self.path_delegated_to(holder, place)?;
@@ -185,7 +185,7 @@ impl Metadata {
         debug_assert_eq!(inode.parent, NOWHERE);
         inode.set_mode((mode & 0o7777) as u16);
         self.tree.put_inode(file, inode.owned(owner, &self.tree.inodes()[&place.directory]));
-        self.end_namelessness(file);
+        self.forget_unnamed(file);
         self.tree.link(place.directory, place.name.clone(), file, now);
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Finds the directory delegations with which a request conflicts.
 
-use crate::requests::Use;
-use crate::{Asker, DelegationConflict, Description, Metadata, ROOT, describe, describe_mutation};
+use crate::requests::PathUse;
+use crate::{DelegationConflict, Description, Metadata, ROOT, Requester, describe, describe_mutation};
 use common::wire::client_master::{MasterRequest, Mutation};
 use common::wire::path::Route;
 use common::{Feature, FileId, Mutant};
@@ -9,23 +9,23 @@ use common::{Feature, FileId, Mutant};
 impl Metadata {
     /// The first delegation of another client that a request needs. Requests about the data of files need none: a
     /// client that knows the inode of a file has looked it up before.
-    pub fn delegation_conflict(&self, by: Asker, request: &MasterRequest) -> Option<DelegationConflict> {
+    pub fn delegation_conflict(&self, by: Requester, request: &MasterRequest) -> Option<DelegationConflict> {
         self.has_delegations().then(|| self.first_conflict(by, &describe(request)))?
     }
 
     /// The first delegation of another client with which a mutation conflicts.
-    pub fn mutation_conflict(&self, by: Asker, mutation: &Mutation) -> Option<DelegationConflict> {
+    pub fn mutation_conflict(&self, by: Requester, mutation: &Mutation) -> Option<DelegationConflict> {
         self.has_delegations().then(|| self.first_conflict(by, &describe_mutation(mutation)))?
     }
 
-    fn first_conflict(&self, by: Asker, request: &Description) -> Option<DelegationConflict> {
+    fn first_conflict(&self, by: Requester, request: &Description) -> Option<DelegationConflict> {
         let found = request.paths.iter().find_map(|used| self.conflict_at(by, &used.path, used.how));
         found.or_else(|| request.more_conflicts.as_ref()?(self, by))
     }
 
     /// The first delegation that prevents this use of a path.
-    pub(crate) fn conflict_at(&self, by: Asker, path: &[u8], how: Use) -> Option<DelegationConflict> {
-        if how == Use::Imitates || how == Use::Looks && Mutant::LookupUnrecalled.on() {
+    pub(crate) fn conflict_at(&self, by: Requester, path: &[u8], how: PathUse) -> Option<DelegationConflict> {
+        if how == PathUse::ReadsPolicy || how == PathUse::LooksUp && Mutant::LookupUnrecalled.on() {
             return None;
         }
         let conflict = |directory: FileId| {
@@ -47,28 +47,31 @@ impl Metadata {
         }
         let is_within_limit = || self.tree.upwards(at).skip(1).any(|above| self.access.is_root(above));
         match how {
-            Use::Imitates | Use::Looks => None,
+            PathUse::ReadsPolicy | PathUse::LooksUp => None,
             // The tree may be moved out of the root of a limited holder.
-            Use::Moves if self.rules.has(Feature::WideDelegations) && is_within_limit() => {
+            PathUse::Moves if self.rules.has(Feature::WideDelegations) && is_within_limit() => {
                 self.conflict_below(at)
             }
             // Without quotas, policies and snapshots, a move changes nothing for the holders below. Otherwise
             // they must be recalled, too.
-            Use::Moves
+            PathUse::Moves
                 if self.quotas.is_empty() && self.snapshots.is_empty() && self.tree.policies().is_empty() =>
             {
                 conflict(at)
             }
-            Use::Moves => self.conflict_below(at),
-            Use::Enters | Use::Alters | Use::Ensures | Use::Creates => conflict(at),
-            Use::Removes | Use::Guards if Mutant::OwnRemoved.on() => conflict(at),
+            PathUse::Moves => self.conflict_below(at),
+            PathUse::ReadsDirectory
+            | PathUse::SetsAttributes
+            | PathUse::CreatesIfMissing
+            | PathUse::Creates => conflict(at),
+            PathUse::Removes | PathUse::SetsAcl if Mutant::OwnRemoved.on() => conflict(at),
             // Recall even the requester's own delegation: other programs of that client could
             // create names there that the masters do not know yet.
-            Use::Removes | Use::Guards => {
+            PathUse::Removes | PathUse::SetsAcl => {
                 let holder = self.delegated_to(at)?;
                 Some(DelegationConflict { holder, directory: at, all: false })
             }
-            Use::Covers | Use::RemovesTree => self.conflict_below(at),
+            PathUse::ReadsTree | PathUse::RemovesTree => self.conflict_below(at),
         }
     }
 

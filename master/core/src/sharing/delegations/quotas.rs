@@ -12,7 +12,8 @@ use common::wire::delegation::{
 use common::{ClientId, FileId};
 use std::collections::BTreeSet;
 
-const ROOM: Totals = Totals { entries: 2 * UNSENT_CHANGES_MAX as u64, bytes: 2 * UNSENT_BYTES_MAX as u128 };
+const HEADROOM: Totals =
+    Totals { entries: 2 * UNSENT_CHANGES_MAX as u64, bytes: 2 * UNSENT_BYTES_MAX as u128 };
 
 impl Metadata {
     /// The nearest directory with a quota, from this one upwards.
@@ -21,9 +22,9 @@ impl Metadata {
         self.tree.upwards(directory).find(|at| self.quotas.contains_key(at))
     }
 
-    pub(super) fn has_room_for_holder(&self, directory: FileId) -> bool {
+    pub(super) fn has_quota_headroom(&self, directory: FileId) -> bool {
         self.tree.inodes().contains_key(&directory)
-            && self.within_quotas(directory, Totals::NOTHING, ROOM, |_| false).is_ok()
+            && self.within_quotas(directory, Totals::NOTHING, HEADROOM, |_| false).is_ok()
     }
 
     /// The answer to a batch that was carried out: if it has added a name where a quota lacks headroom, it recalls all
@@ -34,7 +35,7 @@ impl Metadata {
         }
         let changed: BTreeSet<FileId> =
             changes.iter().filter_map(|change| Some(change.new_place()?.directory)).collect();
-        let is_full = |at: FileId| self.delegated_to(at) == Some(holder) && !self.has_room_for_holder(at);
+        let is_full = |at: FileId| self.delegated_to(at) == Some(holder) && !self.has_quota_headroom(at);
         match changed.into_iter().any(is_full) {
             true => MasterReply::Delegation(DelegationReply::Recalls(DirectoryRecalls {
                 directories: vec![],

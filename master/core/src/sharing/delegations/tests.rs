@@ -1,4 +1,6 @@
-use crate::{Asker, CachedPlace, Command, DelegationConflict, LogCommand, Metadata, PlaceKind, RULES, Reply};
+use crate::{
+    CachedPlace, Command, DelegationConflict, LogCommand, Metadata, PlaceKind, RULES, Reply, Requester,
+};
 use common::wire::client_master::{ACL_XATTRS, ExpectedKind, MasterReply, MasterRequest, Mutation, Owner};
 use common::wire::delegation::{Change, ChangeKind, DelegationReply, DelegationRequest, NewNode, Place};
 use common::wire::path::{entry_path, inode_path};
@@ -80,7 +82,7 @@ fn a_directory_is_removed_only_after_its_own_holder_has_returned_it() {
     masters.make(1, directory, "d");
     let path = entry_path(FileId::ROOT, b"d");
     let conflict =
-        |masters: &Masters, mutation| masters.state.mutation_conflict(Asker::Client(CLIENT), &mutation);
+        |masters: &Masters, mutation| masters.state.mutation_conflict(Requester::Client(CLIENT), &mutation);
     let wanted = Some(DelegationConflict { holder: HOLDER, directory, all: false });
     let remove = Mutation::Unlink { path: path.clone(), recursive: false, only: ExpectedKind::Anything };
     assert_eq!(conflict(&masters, remove.clone()), wanted);
@@ -106,7 +108,7 @@ fn a_directory_is_removed_only_after_its_own_holder_has_returned_it() {
     assert_eq!(conflict(&masters, policy), all, "its holder creates files by the present policy");
     // A quota is set after a look at the usage, which must find a new directory.
     let usage = MasterRequest::Usage { path: entry_path(directory, b"new") };
-    assert_eq!(masters.state.delegation_conflict(Asker::Other, &usage), wanted);
+    assert_eq!(masters.state.delegation_conflict(Requester::Other, &usage), wanted);
     let directories = vec![directory];
     masters.delegation(DelegationRequest::Return { holder: HOLDER, directories, recalled: true });
     assert_eq!(conflict(&masters, remove), None);
@@ -148,7 +150,7 @@ fn a_change_concerns_its_names_and_the_attributes_in_every_directory_that_names_
     let from = [place(root, Some(b"d"), Some(d), for_paths), place(d, None, Some(d), changed)];
     let to = place(root, Some(b"e"), None, changed);
     assert_eq!(state.places(&moves), [&from[..], &[to]].concat());
-    let passed = place(root, Some(b"d"), Some(d), PlaceKind::Passed);
+    let passed = place(root, Some(b"d"), Some(d), PlaceKind::Traversed);
     let below = [passed, place(d, Some(b"z"), None, changed)];
     assert_eq!(state.places(&mkdir(b"/d/z")), below, "its path leads through `d`");
     assert_eq!(state.places(&unlink(b"/d", true)), from);

@@ -6,7 +6,7 @@ use common::wire::access::{Rights, Role};
 use common::wire::client_master::{MasterReply, Mutation, Owner, Quota, SetTime};
 use common::wire::delegation::*;
 use common::*;
-use master_core::{AccessCommand, Asker, Command};
+use master_core::{AccessCommand, Command, Requester};
 
 const HOLDER: ClientId = ClientId(7);
 
@@ -133,7 +133,7 @@ fn a_directory_leaves_the_limit_only_after_all_below_it_are_returned() {
     assert_eq!(h.delegate("/home/a/below"), None);
     let rename = Mutation::Rename { from: "/home/a".into(), to: "/out/a".into(), replace: false };
     assert_eq!(
-        h.d.state.mutation_conflict(Asker::Other, &rename).map(|conflict| conflict.holder),
+        h.d.state.mutation_conflict(Requester::Other, &rename).map(|conflict| conflict.holder),
         Some(HOLDER)
     );
 }
@@ -143,7 +143,7 @@ fn a_move_above_the_limit_recalls_nothing_below_it() {
     let mut h = Holder::new();
     assert_eq!(h.delegate("/home/a/below"), None);
     let rename = Mutation::Rename { from: "/home".into(), to: "/out/home".into(), replace: false };
-    assert!(h.d.state.mutation_conflict(Asker::Other, &rename).is_none());
+    assert!(h.d.state.mutation_conflict(Requester::Other, &rename).is_none());
 }
 
 #[test]

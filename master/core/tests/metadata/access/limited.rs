@@ -740,7 +740,7 @@ fn a_removed_directory_leaves_the_root_when_it_gets_a_name_outside() {
         d.state
             .places(&mutation)
             .iter()
-            .any(|place| (place.directory, place.kind) == (by.root, PlaceKind::Left))
+            .any(|place| (place.directory, place.kind) == (by.root, PlaceKind::MovedOut))
     };
     let undelete = |to: &str| Mutation::Undelete { path: "/x/d".into(), to: to.into() };
     assert!(leaves(undelete("/out/new/d")) && leaves(rename(&below, "/out/e")));

@@ -178,7 +178,7 @@ fn nothing_expires_for_the_time_in_which_the_leader_had_no_majority() {
     let mut clock = master_core::leader::ExpiryClock::default();
     let mut serve = |seconds: std::ops::Range<u64>| {
         let before = clock.time_ns(seconds.start * S) / S;
-        seconds.clone().for_each(|second| clock.on_served(second * S));
+        seconds.clone().for_each(|second| clock.on_quorum(second * S));
         [before, clock.time_ns(seconds.end * S) / S]
     };
     assert_eq!(serve(100..105), [100, 105]);

@@ -691,7 +691,7 @@ fn an_overwrite_that_a_primary_reports_changes_the_times_for_all_mounts() {
     assert_eq!(report(&d, secondary, handle).map_err(|refusal| refusal.code), Err(Code::NotPrimary));
     let Ok(Decision::Propose(command)) = report(&d, config.primary, handle) else { panic!("no entry") };
     let places = d.state.places_of_chunk(handle);
-    assert!(places.iter().any(|place| place.inode == Some(file) && place.kind.is_dropped()));
+    assert!(places.iter().any(|place| place.inode == Some(file) && place.kind.needs_invalidation()));
     assert!(!d.state.is_harmless(&command));
     let (before, since_ns) = (d.state.attr(file), d.state.clock_ns());
     d.apply(command);

@@ -3,7 +3,7 @@
 use super::*;
 use common::wire::delegation::DelegationRequest;
 use master_core::leader::{CacheBounds, CacheLeases};
-use master_core::{Asker, PlaceKind};
+use master_core::{PlaceKind, Requester};
 
 const HOLDER: ClientId = ClientId(7);
 
@@ -17,12 +17,13 @@ impl Objects {
     }
 
     fn recalled_by(&self, request: &MasterRequest) -> Option<FileId> {
-        self.d.state.delegation_conflict(Asker::Other, request).map(|conflict| conflict.directory)
+        self.d.state.delegation_conflict(Requester::Other, request).map(|conflict| conflict.directory)
     }
 
     /// The names that mounts must drop before a change.
     fn dropped(&self, mutation: &Mutation) -> Vec<String> {
-        let places = self.d.state.places(mutation).into_iter().filter(|place| place.kind.is_dropped());
+        let places =
+            self.d.state.places(mutation).into_iter().filter(|place| place.kind.needs_invalidation());
         places.filter_map(|place| String::from_utf8(place.name?).ok()).collect()
     }
 }
@@ -70,7 +71,7 @@ fn mounts_drop_new_names_and_the_directories_that_go() {
     assert_eq!(o.dropped(&o.deleting(vec![deletion("x/y/1"), deletion("x/y/3")])), ["1", "3"]);
     assert_eq!(o.dropped(&o.deleting(vec![deletion("x/y/1"), deletion("x/y/2")])), ["1", "2", "y", "x"]);
     let places = o.d.state.places(&put("k", Source::Empty));
-    assert_eq!((places[0].name.as_deref(), places[0].kind), (Some(&b"b"[..]), PlaceKind::Passed));
+    assert_eq!((places[0].name.as_deref(), places[0].kind), (Some(&b"b"[..]), PlaceKind::Traversed));
 }
 
 #[test]

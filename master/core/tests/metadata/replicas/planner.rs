@@ -69,7 +69,7 @@ fn follow_plan(d: &mut Driver, handle: ChunkHandle) -> (Vec<u32>, usize) {
         most = most.max(stores.len());
         let command = match d.plan(handle) {
             Plan::Step(..) => d.planned(handle),
-            Plan::Blocked(_, Reason::Begun) => join(d, handle),
+            Plan::Blocked(_, Reason::InProgress) => join(d, handle),
             _ => {
                 d.state.check();
                 stores.sort_unstable();
@@ -202,7 +202,7 @@ fn a_replica_that_had_to_leave_its_label_returns() {
     let handle = add_chunk(&mut d);
     d.mutate(Mutation::Drain { server: ServerId(1), on: true });
     assert_eq!(follow_plan(&mut d, handle).0, [2, 3]);
-    assert_eq!(d.plan(handle), Plan::Blocked(Flaw::WrongLabel, Reason::NoRoomInLabel));
+    assert_eq!(d.plan(handle), Plan::Blocked(Flaw::WrongLabel, Reason::NoSpaceInLabel));
     d.mutate(Mutation::Drain { server: ServerId(1), on: false });
     assert_eq!(follow_plan(&mut d, handle).0, [1, 2]);
 }

@@ -63,7 +63,7 @@ fn the_last_live_member_leads_and_is_copied_before_the_dead_leave() {
     assert_eq!(done(&mut d, leave(led.epoch)), Err(Code::Frozen));
     assert_eq!(d.planned(handle), begin(led.epoch));
     assert_eq!(done(&mut d, begin(led.epoch)), Ok(None));
-    assert_eq!(d.plan(handle), blocked(Reason::Begun), "one at a time");
+    assert_eq!(d.plan(handle), blocked(Reason::InProgress), "one at a time");
     let four = joined(&mut d, &led);
     assert_eq!((four.members.len(), four.primary), (4, c));
     let two = done(&mut d, leave(four.epoch)).unwrap().unwrap();
