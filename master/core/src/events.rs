@@ -1,4 +1,4 @@
-//! What the masters remember for administrators: the last events, the problems that have begun and not ended, and the load of
+//! The history that the masters keep for administrators: the last events, the problems that have begun and not ended, and the load of
 //! the last day. Nothing else depends on any of it.
 //!
 //! The leader composes the text of each event, so a better wording needs no new state machine version.

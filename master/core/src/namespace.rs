@@ -29,7 +29,7 @@ use files::ModeAndOwner;
 use trash::Trashed;
 use unnamed::UnnamedReason;
 
-/// What happens to a file when another one takes its name.
+/// The fate of a file that a rename replaces.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ReplacedFile {
     /// The file is deleted once no client has it open. Programs save files by renaming, which would flood the

@@ -93,7 +93,7 @@ impl Metadata {
         place.found().filter(is_object)
     }
 
-    /// What a listing says about a file or directory that exists.
+    /// The version, modification time and tag of an existing file or directory.
     fn object_info(&self, id: FileId) -> ObjectInfo {
         let inode = self.inode(id).expect("the caller found it");
         let length = match (&inode.body, self.open_chunk_in(id.snapshot_and_file().0, inode)) {

@@ -66,7 +66,7 @@ impl Flaw {
 /// A change of the stores of a chunk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// These replicas leave.
+    /// Remove these replicas.
     Remove(Vec<StoreId>),
     /// This replica becomes the primary, so that it can be copied, or the present one replaced.
     Lead(StoreId),
@@ -190,7 +190,7 @@ impl<'a> Planner<'a> {
         self.case(handle)?.flaws().next()
     }
 
-    /// What a chunk needs now. `salt` decides between equally good stores.
+    /// Plans the next step for a chunk. `salt` decides between equally good stores.
     pub fn plan(self, handle: ChunkHandle, salt: u64) -> Plan {
         let Some(case) = self.case(handle) else { return Plan::Fine };
         let mut plan = Plan::Fine;

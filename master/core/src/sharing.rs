@@ -1,5 +1,5 @@
-//! What clients need to share files. It owns `Locks`, `Delegations`, and the recent changes of which others
-//! must learn. It changes names only through `namespace`.
+//! Coordination of clients that share files. This folder owns `Locks`, `Delegations`, and the recent changes
+//! that other clients must learn of. It changes names only through `namespace`.
 
 pub(crate) mod cached_places;
 pub(crate) mod changes;

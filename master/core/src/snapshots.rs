@@ -22,7 +22,7 @@ use common::wire::path::Route;
 use common::{ChunkHandle, Code, Epoch, Feature, FileId, Refusal, StoreId};
 use table::{Snapshot, SnapshotHead};
 
-/// What a path leads to.
+/// The result of resolving a path.
 pub(crate) enum PathTarget {
     /// An inode of the live tree, or of a snapshot's.
     Inode(FileId),

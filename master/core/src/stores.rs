@@ -82,7 +82,7 @@ pub(crate) struct StoreTables {
     pub records: OrdMap<StoreId, StoreRecord>,
     /// The chunkservers by their uuids.
     pub servers: OrdMap<u128, ServerId>,
-    /// What stores have reported of their hosts, directories and disks.
+    /// The hosts, directories and disks that stores have reported.
     pub details: OrdMap<StoreId, StoreDetails>,
     /// The labels of the stores that have one.
     pub labels: OrdMap<StoreId, String>,

@@ -58,7 +58,7 @@ impl Metadata {
         cold.or_else(|| self.tree.policy_of(directory).label).unwrap_or_default()
     }
 
-    /// The tree that tells where the file of a chunk is, or was: the live one, or that of a snapshot that keeps the chunk.
+    /// The tree that contains a chunk's file: the live tree, or that of the snapshot that keeps the chunk.
     pub(crate) fn tree_with(&self, handle: ChunkHandle, chunk: &Chunk) -> Option<&Tree> {
         match self.tree.inodes().contains_key(&chunk.file) {
             true => Some(&self.tree),

@@ -1,5 +1,4 @@
-//! What a client that is limited to a directory may ask for and change: only what lies within that directory,
-//! its *root*. Anything else looks to it as if it did not exist.
+//! Confines a limited client to one directory, its *root*. Anything else looks to it as if it did not exist.
 //!
 //! Each request names places: paths, inodes and chunks. A path that begins at `/` is changed so that it begins
 //! at the root's inode (`/x/a` becomes `@f7/a`). From there names only lead down, so one rule is enough: the

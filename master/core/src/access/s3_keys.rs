@@ -53,7 +53,7 @@ impl Access {
 }
 
 impl Metadata {
-    /// What an S3 key may do, at the time of the last log entry.
+    /// The rights of an S3 key, at the time of the last log entry.
     ///
     /// # Errors
     /// `CredentialRemoved`: the key was removed or has expired, or this number is not that of an S3 key.

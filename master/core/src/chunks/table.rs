@@ -39,7 +39,7 @@ impl Chunk {
     }
 }
 
-/// What the masters know of a coded chunk besides `Chunk`.
+/// The additional record of an erasure-coded chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Coding {
     /// The epoch with which the strips are labelled, to distinguish them from strips of another conversion.

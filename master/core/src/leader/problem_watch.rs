@@ -112,7 +112,7 @@ fn sentence(Problem { code, items, count, .. }: &Problem) -> String {
     if items.is_empty() { what } else { format!("{what}: {}", items.join(", ")) }
 }
 
-/// What a leader knows of the problems within its term. A problem begins or ends when two reports in a row agree on that, so
+/// Tracks the health problems within one term. A problem begins or ends when two reports in a row agree on that, so
 /// a quick restart of a server is no event.
 #[derive(Clone, Debug, Default)]
 pub struct ProblemWatch {

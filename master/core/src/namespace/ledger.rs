@@ -96,7 +96,7 @@ impl Metadata {
         }
     }
 
-    /// What an inode without a name adds to the sums of its quotas.
+    /// Computes an unnamed inode's contribution to the sums of its quotas.
     fn booking(&self, top: FileId) -> Booking {
         let whole = self.cost(top);
         if self.unnamed.is_upload(top) {

@@ -11,7 +11,6 @@ use common::wire::objects::{BucketRef, UPLOADS, names_of_key};
 use common::wire::path::Route;
 use common::{Code, FileId, Refusal};
 
-/// What a request does with a key.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Intent {
     Read,

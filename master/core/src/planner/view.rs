@@ -17,7 +17,7 @@ pub(super) const SIMILAR_SHARE: u64 = FULL_SHARE / 50;
 /// Steps that free space in the end may fill a store up to this share.
 const RESERVE_SHARE: u64 = FULL_SHARE / 100 * 98;
 
-/// What only the leader knows of the stores.
+/// The facts about stores that only the leader has.
 #[derive(Clone, Debug, Default)]
 pub struct KnownStores {
     /// Stores whose replicas are replaced. Their strips are only rebuilt if the chunk would not survive

@@ -142,7 +142,6 @@ pub enum Command {
     Recode {
         handle: ChunkHandle,
         epoch: Epoch,
-        /// What the job does, and the stores that the leader has chosen.
         plan: JobPlan,
     },
     /// A store reports the end of its task in a coding job. The last report switches the chunk to its new
@@ -193,7 +192,7 @@ pub struct NewEvent {
     pub change: Option<Command>,
 }
 
-/// What the leader has chosen to delete early, because a quota or a store needs the space.
+/// The trash and puts that the leader has chosen to delete early, because a quota or a store needs the space.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Reclaim {
     /// Only files that were deleted or last renewed before this log time are purged. Open deleted files and puts whose last report is
@@ -205,7 +204,7 @@ pub struct Reclaim {
     pub puts: Vec<FileId>,
 }
 
-/// What a job does with a chunk.
+/// The kind of a coding job, and the stores that the leader has chosen for it.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum JobPlan {
     /// Replaces the chunk's replicas by strips.

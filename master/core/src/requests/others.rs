@@ -40,7 +40,7 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
         MasterRequest::List { path, .. } | MasterRequest::ListPlus { path, .. } => {
             reader(Names).path(path, PathUse::ReadsDirectory)
         }
-        // These answers leave out what a limited client may not see.
+        // The replies to these requests are filtered for limited clients.
         MasterRequest::Trash { .. }
         | MasterRequest::Snapshots { .. }
         | MasterRequest::Quotas { .. }

@@ -77,7 +77,7 @@ impl Metadata {
         is_known.then(|| files.into_iter().collect())
     }
 
-    /// What other clients have changed after a log time, but at most `CHANGES_KEPT_MS` ago. `files` is `None`
+    /// The inodes that other clients have changed after a log time, but at most `CHANGES_KEPT_MS` ago. `files` is `None`
     /// if there are too many, or not all are remembered. A limited client does not get purged inodes, whose former location is unknown.
     pub(crate) fn changes_for(&self, by: Option<&Limits>, client: ClientId, since_ns: u64) -> ChangedFiles {
         let recent = &self.recent_changes;

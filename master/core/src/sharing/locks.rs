@@ -34,7 +34,7 @@ pub struct Holder {
     pub(crate) claims: u32,
 }
 
-/// What one client has claimed of a file.
+/// One client's lock delegation for a file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Claim {
     /// The claimed ranges; never empty.

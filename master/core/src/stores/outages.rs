@@ -1,4 +1,4 @@
-//! What administrators announce: servers that are drained or in maintenance, stores that never come back, and
+//! The announcements of administrators: servers that are drained or in maintenance, stores that never come back, and
 //! a cluster that is small on purpose. `replicas` draws the consequences for chunks.
 
 use super::{AcceptedSize, StoreRecord, Stores};

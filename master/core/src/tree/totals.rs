@@ -57,7 +57,7 @@ impl Tree {
         self.totals.get(&directory).copied().unwrap_or_default()
     }
 
-    /// What an inode adds to the totals of its directory: itself, and everything below it.
+    /// An inode's contribution to the totals of its directory: itself, and everything below it.
     pub fn weight(&self, id: FileId) -> Totals {
         match &self.inodes[&id].body {
             Body::File(file) => Totals { entries: 1, bytes: file.length().into() },

@@ -17,7 +17,7 @@ pub(crate) struct Charge {
     pub put: Option<Box<Put>>,
 }
 
-/// What is known of a put before its file gets its name.
+/// The destination and announced length of an unfinished put.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Put {
     pub destination: Destination,

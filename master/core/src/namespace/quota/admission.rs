@@ -15,7 +15,7 @@ pub(crate) struct QuotaDemand<'a> {
     pub adds_attributes: bool,
 }
 
-/// What the added entries and bytes are for.
+/// The kind of change, which decides how unfinished puts are counted.
 #[derive(Clone, Copy)]
 pub(crate) enum DemandKind<'a> {
     Other,

@@ -17,7 +17,7 @@ const SHORT_CHUNK_UNIT: u64 = 64 * 1024;
 const TRASH_SUMMED_MAX: usize = 10_000;
 
 impl Metadata {
-    /// The length up to which the last chunk of a file may grow, as its writers are told. Within a chunk,
+    /// The length up to which the last chunk of a file may grow, as reported to its writers. Within a chunk,
     /// they extend the file without asking the masters, so many files together could exceed a quota by a
     /// whole chunk each. Therefore chunks are shorter where little is left.
     pub(crate) fn chunk_bytes_within_quota(&self, id: FileId, file: &FileBody, whole: u64) -> u64 {
