@@ -166,10 +166,10 @@ fn sole_id_or<T: Ord + Display>(ids: impl IntoIterator<Item = T>, or: &str) -> S
 /// The first ids or names of a list: `cs1, cs2 and 3 more`.
 fn abbreviated_list<T: Display>(all: impl IntoIterator<Item = T>) -> String {
     let all: Vec<String> = all.into_iter().map(|item| item.to_string()).collect();
-    let with_store_names = all[..all.len().min(PROBLEM_ITEMS_MAX)].join(", ");
+    let shown = all[..all.len().min(PROBLEM_ITEMS_MAX)].join(", ");
     match all.len().saturating_sub(PROBLEM_ITEMS_MAX) {
-        0 => with_store_names,
-        more => format!("{with_store_names} and {more} more"),
+        0 => shown,
+        more => format!("{shown} and {more} more"),
     }
 }
 

@@ -104,13 +104,13 @@ impl Metadata {
             && is_uploads(place.names[0])
             && attributes.iter().any(|(name, _)| name == UPLOAD_KEY_XATTR);
         let added = Totals::of_entries(missing - u64::from(is_first_upload));
-        let usage_change = UsageChange {
+        let usage = UsageChange {
             replaced: Totals::NOTHING,
             added,
             source: None,
             attribute_bytes: bytes_of(&attributes),
         };
-        self.check_put_quotas(bucket, place, &usage_change)?;
+        self.check_put_quotas(bucket, place, &usage)?;
         let id = self.make_directories(bucket, place, place.names.len(), now);
         self.tree.change(id, |inode| inode.set_origin(Origin::Key));
         self.set_object_metadata(id, attributes, put.tag);
@@ -252,22 +252,17 @@ impl Metadata {
 
     /// Checks the quotas for a put. The refusal only names the directory and its usage if the request may see
     /// it.
-    fn check_put_quotas(
-        &self,
-        bucket: &Bucket,
-        place: &ResolvedKey,
-        usage_change: &UsageChange,
-    ) -> Answer<()> {
+    fn check_put_quotas(&self, bucket: &Bucket, place: &ResolvedKey, usage: &UsageChange) -> Answer<()> {
         if self.quotas.is_empty() {
             return Ok(());
         }
         let deepest = place.inodes[place.inodes.len().min(place.names.len()) - 1];
         for directory in self.tree.upwards(deepest).filter(|directory| self.quotas.contains_key(directory)) {
-            let source = usage_change.source.filter(|(source, _)| self.tree.encloses(directory, *source));
-            let minus = usage_change.replaced + source.map_or(Totals::NOTHING, |(_, weight)| weight);
-            let plus = usage_change.added + self.attribute_cost(usage_change.attribute_bytes);
+            let source = usage.source.filter(|(source, _)| self.tree.encloses(directory, *source));
+            let minus = usage.replaced + source.map_or(Totals::NOTHING, |(_, weight)| weight);
+            let plus = usage.added + self.attribute_cost(usage.attribute_bytes);
             let kind = DemandKind::Name { directory: deepest };
-            let demand = QuotaDemand { minus, plus, kind, adds_attributes: usage_change.attribute_bytes > 0 };
+            let demand = QuotaDemand { minus, plus, kind, adds_attributes: usage.attribute_bytes > 0 };
             self.check_quota(directory, &demand).map_err(|refusal| {
                 let depth = place.inodes.iter().position(|at| *at == directory);
                 let about = match depth.filter(|depth| bucket.can_see(&place.inodes[..=*depth])) {

@@ -139,11 +139,7 @@ pub enum Command {
     /// A store reports how far its log is durable. Masters accept it with `Feature::LogPositions`.
     StorePosition { store: StoreId, session: SessionId, position: u64 },
     /// Begins a job for a chunk in a new epoch. Masters accept it with `Feature::Erasure`.
-    Recode {
-        handle: ChunkHandle,
-        epoch: Epoch,
-        plan: JobPlan,
-    },
+    Recode { handle: ChunkHandle, epoch: Epoch, plan: JobPlan },
     /// A store reports the end of its task in a coding job. The last report switches the chunk to its new
     /// stores.
     Recoded {

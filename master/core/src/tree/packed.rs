@@ -120,8 +120,8 @@ impl<K: Number, V: Clone> Packed<K, V> {
         blocks.flat_map(|(number, old, new)| {
             let of = |block: Option<&'a Arc<PackedBlock<V>>>, bit| block?.get(bit);
             let both = (0..KEYS_PER_BLOCK).map(move |bit| (bit, of(old, bit), of(new, bit)));
-            let diff_from = both.filter(|(_, old, new)| old != new);
-            diff_from.map(move |(bit, _, new)| (K::of(number * KEYS_PER_BLOCK + bit), new))
+            let changed = both.filter(|(_, old, new)| old != new);
+            changed.map(move |(bit, _, new)| (K::of(number * KEYS_PER_BLOCK + bit), new))
         })
     }
 
