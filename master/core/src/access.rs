@@ -158,7 +158,6 @@ impl Access {
         self.removed_servers.keys().copied()
     }
 
-    /// Masters whose certificate was removed.
     fn removed_masters(&self) -> impl Iterator<Item = u64> {
         // After a restore from a backup, the new master shows the certificate of a lost one until the rotation ends.
         let is_known = |id: &u64| self.masters.contains_key(id) || self.earlier_keys.contains_key(id);
@@ -212,7 +211,6 @@ impl Access {
         name.cloned().unwrap_or_else(|| who.to_string())
     }
 
-    /// The member with this public key.
     pub fn member_with(&self, key: &PublicKey) -> Option<Principal> {
         let masters = self.masters().map(|(id, record)| (Principal::Master(id), record.key));
         let servers = self.servers().map(|(id, record)| (Principal::Server(id), record.key));

@@ -37,7 +37,6 @@ fn source(note: &Note) -> EventSource {
     (note.code.clone(), if has_object { note.object.clone() } else { note.actor.clone() })
 }
 
-/// An event in the state.
 #[derive(Clone, Debug, Encode, Decode)]
 pub(crate) struct RecordedEvent {
     event: Event,
@@ -81,7 +80,6 @@ impl Viewer {
     }
 }
 
-/// The last events.
 #[derive(Clone, Debug, Default)]
 pub struct Events {
     /// Events by number. The latest one is never removed, so no number is used twice.
@@ -97,7 +95,6 @@ impl Events {
         self.all.get_max().map_or(0, |(number, _)| *number)
     }
 
-    /// The events after this one.
     pub fn after(&self, number: u64) -> impl DoubleEndedIterator<Item = &Event> {
         self.recorded_after(number).map(|recorded| &recorded.event)
     }
@@ -106,7 +103,6 @@ impl Events {
         self.all.range((Bound::Excluded(number), Bound::Unbounded)).map(|(_, recorded)| recorded)
     }
 
-    /// The problems that have begun, and not ended.
     pub fn open_problems(&self) -> impl Iterator<Item = (ProblemKey, Severity)> {
         self.open.iter().map(|(key, open)| (key.clone(), open.severity))
     }
@@ -116,7 +112,6 @@ impl Events {
         self.open.iter().filter(|((of, _), _)| of == code).map(|(_, open)| open.since_ns).min()
     }
 
-    /// The answer to a query.
     pub fn page(&self, viewer: Viewer, query: EventQuery) -> EventPage {
         let is_asked =
             |recorded: &&RecordedEvent| recorded.event.wall_ns >= query.since_ns && viewer.sees(recorded);

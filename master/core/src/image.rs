@@ -332,7 +332,6 @@ impl Metadata {
         stores.accepted_size.map(Part::AcceptedSize).map_or(Ok(()), &mut out)
     }
 
-    /// Decodes the parts that `encode` has made.
     pub fn decode(parts: impl Iterator<Item = impl AsRef<[u8]>>) -> Result<Metadata, Code> {
         let mut state = Metadata::new();
         state.tree.remove_inode(FileId::ROOT);

@@ -79,7 +79,6 @@ use tree::policies::FilePolicies;
 /// The latest state machine version that this build knows. `common::rules` says what each version is.
 pub const RULES: u16 = Rules::LATEST.0;
 
-/// The requested value, or a refusal.
 pub type Answer<T> = Result<T, Refusal>;
 
 pub const ROOT: FileId = FileId::ROOT;

@@ -70,7 +70,6 @@ pub enum Step {
     Remove(Vec<StoreId>),
     /// This replica becomes the primary, so that it can be copied, or the present one replaced.
     Lead(StoreId),
-    /// A store copies the chunk.
     Copy {
         target: StoreId,
         /// The replica that leaves when the new one joins.
@@ -85,7 +84,6 @@ pub enum Step {
 /// Why a flaw cannot be repaired now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
-    /// A copy or a job of this chunk is in progress.
     InProgress,
     /// Other copies have to end first.
     Busy,
@@ -97,7 +95,6 @@ pub enum Reason {
     NoReplica,
     /// Too many strips are down.
     FewStrips,
-    /// A rebuild of this chunk has failed recently.
     RebuildFailed,
     /// No store can take a missing strip.
     NoServerForStrip,
@@ -142,7 +139,6 @@ impl Reason {
     }
 }
 
-/// The planner's decision for a chunk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Plan {
     Fine,
@@ -152,7 +148,6 @@ pub enum Plan {
     Blocked(Flaw, Reason),
 }
 
-/// Plans for the chunks of one state.
 #[derive(Clone, Copy)]
 pub struct Planner<'a> {
     state: &'a Metadata,
@@ -269,7 +264,6 @@ impl ChunkPlanner<'_> {
         spread.can_improve(|| self.stores.racks_in_use(self.label) > filled)
     }
 
-    /// The size of one replica or strip of the chunk.
     fn bytes(self) -> u64 {
         traffic::bytes_per_store(self.state, self.handle, self.chunk)
     }

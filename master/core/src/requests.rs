@@ -42,7 +42,6 @@ use std::borrow::Cow;
 /// The static properties of a request. `Description::new` gives the most restrictive defaults, and the
 /// builder methods add to them.
 pub struct Description<'a> {
-    /// The right that the caller needs.
     pub need: Need,
     pub answerer: Answerer,
     /// The first state machine version that supports the request. The leader refuses it in earlier versions.
@@ -102,7 +101,6 @@ pub(crate) enum PathUse {
     ReadsDirectory,
     /// Like `ReadsDirectory`, for the whole tree below the path.
     ReadsTree,
-    /// Changes the attributes of the inode.
     SetsAttributes,
     /// Changes an ACL, after which no client may create inodes in the directory under a delegation.
     SetsAcl,
@@ -166,7 +164,6 @@ impl<'a> Description<'a> {
         }
     }
 
-    /// Adds a path, which may be borrowed or computed.
     fn path(self, path: impl Into<Cow<'a, [u8]>>, how: PathUse) -> Self {
         let path = path.into();
         let mut this = self.text(&path, PATH_BYTES_MAX);

@@ -22,7 +22,6 @@ use common::wire::path::Route;
 use common::{ChunkHandle, Code, Epoch, Feature, FileId, Refusal, StoreId};
 use table::{Snapshot, SnapshotHead};
 
-/// The result of resolving a path.
 pub(crate) enum PathTarget {
     /// An inode of the live tree, or of a snapshot's.
     Inode(FileId),
@@ -31,7 +30,6 @@ pub(crate) enum PathTarget {
 }
 
 impl Metadata {
-    /// Takes a snapshot of a directory's tree.
     pub(crate) fn take_snapshot(&mut self, path: &[u8], name: &[u8], now: i64) -> Answer<MasterReply> {
         let bad = name.is_empty()
             || name.len() > NAME_BYTES_MAX

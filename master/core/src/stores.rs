@@ -15,7 +15,6 @@ use common::wire::chunk_master::{Register, StoreDetails, StoreReply};
 use common::{Code, Refusal, ServerId, SessionId, StoreId};
 use imbl::OrdMap;
 
-/// Whether a store is in service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum StoreState {
     /// The store has this lease.
@@ -84,7 +83,6 @@ pub(crate) struct StoreTables {
     pub servers: OrdMap<u128, ServerId>,
     /// The hosts, directories and disks that stores have reported.
     pub details: OrdMap<StoreId, StoreDetails>,
-    /// The labels of the stores that have one.
     pub labels: OrdMap<StoreId, String>,
     /// The last position of its log that each store has reported, and the lease under which it did.
     pub positions: OrdMap<StoreId, (SessionId, u64)>,
@@ -104,7 +102,6 @@ pub(crate) struct StoreTables {
     pub version: u64,
 }
 
-/// All stores and their chunkservers.
 #[derive(Clone, Debug)]
 pub struct Stores {
     tables: StoreTables,
@@ -135,7 +132,6 @@ impl Stores {
         self.get(&id).ok_or_else(|| Refusal::new(Code::NoSuchStore, id))
     }
 
-    /// The lease of a store, if it has one.
     pub fn session_of(&self, id: StoreId) -> Option<SessionId> {
         self.get(&id)?.session()
     }
@@ -144,7 +140,6 @@ impl Stores {
         self.session_of(id).is_some()
     }
 
-    /// A store by the uuid of its directory.
     pub fn by_uuid(&self, uuid: u128) -> Option<(StoreId, &StoreRecord)> {
         self.all().find(|(_, s)| s.register.uuid == uuid)
     }
@@ -164,7 +159,6 @@ impl Stores {
         self.tables.next_server = self.tables.next_server.max(id.0.saturating_add(1));
     }
 
-    /// The number of the next chunkserver.
     pub fn next_server(&self) -> ServerId {
         ServerId(self.tables.next_server)
     }

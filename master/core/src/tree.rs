@@ -112,12 +112,10 @@ impl Tree {
         }
     }
 
-    /// The inode with this name in a directory.
     pub fn child(&self, parent: FileId, name: &[u8]) -> Option<FileId> {
         self.dentries.get(&(parent, Name::new(name))).copied()
     }
 
-    /// The inode at the end of a path.
     pub fn resolve(&self, path: &[u8]) -> Answer<FileId> {
         let route = route(path)?;
         self.walk(route.from, &route.names, path)
@@ -136,7 +134,6 @@ impl Tree {
         Ok(at)
     }
 
-    /// The directory at the end of a path.
     pub fn directory_at(&self, path: &[u8]) -> Answer<FileId> {
         let id = self.resolve(path)?;
         if self.is_directory(id) { Ok(id) } else { refuse(Code::NotADirectory, path) }
@@ -151,7 +148,6 @@ impl Tree {
         require_at(may_remove, Code::NotYours, path)
     }
 
-    /// Refuses to move a directory into itself.
     pub fn refuse_into_itself(&self, id: FileId, parent: FileId, path: &[u8]) -> Answer<()> {
         require_at(!self.encloses(id, parent), Code::BadArgument, path)
     }
@@ -311,7 +307,6 @@ impl Tree {
         self.changed.push((id, false));
     }
 
-    /// Changes the attributes that few inodes have.
     pub fn change_extra(&mut self, id: FileId, how: impl FnOnce(&mut Extra)) {
         let mut extra = self.extras.remove(&id).unwrap_or_default();
         let before = extra.xattr_bytes() as u64;

@@ -11,7 +11,6 @@ const TOKEN_LIFETIME_NS: u64 = 3600 * 1_000_000_000;
 /// A token that admits masters does so until the cluster has this many, or one more than it had when the
 /// token was made.
 const MASTERS_DEFAULT: u64 = 3;
-/// Maximum number of valid join tokens.
 const TOKENS_MAX: usize = 1024;
 
 /// Checks that a member that retries its request asks for the role that it already has.

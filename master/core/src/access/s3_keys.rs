@@ -34,7 +34,6 @@ impl S3KeyRecord {
 }
 
 impl Access {
-    /// The clients that get the secrets of S3 keys.
     pub fn gateways(&self) -> impl Iterator<Item = ClientNumber> {
         self.gateways.keys().copied()
     }

@@ -63,7 +63,6 @@ impl RepairAttempts {
         self.tables.moves.remove(&handle);
     }
 
-    /// Ends the attempt and the move of a chunk.
     pub fn cancel(&mut self, handle: ChunkHandle) {
         self.tables.repairs.remove(&handle);
         self.end_move(handle);
@@ -86,12 +85,10 @@ impl RepairAttempts {
 }
 
 impl Metadata {
-    /// The attempts in progress, by chunk.
     pub fn repairs(&self) -> impl Iterator<Item = (ChunkHandle, Repair)> {
         self.repairs.tables.repairs.iter().map(|(handle, repair)| (*handle, *repair))
     }
 
-    /// The attempt in progress for a chunk.
     pub fn repair(&self, handle: ChunkHandle) -> Option<Repair> {
         self.repairs.tables.repairs.get(&handle).copied()
     }

@@ -11,7 +11,6 @@ use imbl::OrdMap;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Maximum number of chunks in a run.
 const RUN_MAX: usize = 256;
 
 /// `Chunk::set` and `Chunk::want`, which name the stores of a chunk together (`Chunks::holders_of`).

@@ -4,7 +4,6 @@ use crate::{JobPlan, Metadata};
 use bincode::{Decode, Encode};
 use common::{ChunkHandle, Epoch, StoreId};
 
-/// A job in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Job {
     /// Stores build strips or replicas. A new epoch ends this.

@@ -22,7 +22,6 @@ pub(crate) struct PlacementHint<'a> {
     pub salt: u64,
 }
 
-/// Requirements for the stores of a chunk.
 #[derive(Clone, Debug)]
 pub struct PlacementRequest<'a> {
     pub replicas: usize,
@@ -51,7 +50,6 @@ struct Score {
     recent: u32,
     /// Used thousandths of its capacity.
     permille: u64,
-    /// A random number.
     tie: u64,
 }
 

@@ -19,7 +19,6 @@ pub(crate) struct RemovalTables {
     pub old_copies: OrdMap<(ChunkHandle, StoreId), ()>,
 }
 
-/// All removed replicas.
 #[derive(Clone, Debug, Default)]
 pub struct Removals {
     tables: RemovalTables,

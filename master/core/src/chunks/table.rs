@@ -12,7 +12,6 @@ use common::{ChunkHandle, Code, Epoch, ErasureCode, FileId, Refusal, StoreId};
 use imbl::OrdMap;
 use std::collections::BTreeMap;
 
-/// A chunk, as the masters know it.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Chunk {
     /// The number of its configuration. Each change of the replicas or the primary raises it, and so does a
@@ -20,7 +19,6 @@ pub struct Chunk {
     pub epoch: Epoch,
     /// Length in bytes: final if the chunk is sealed, else as last reported.
     pub length: u64,
-    /// The file that it belongs to.
     pub file: FileId,
     /// The number of its replica set, or of the list of the stores of its strips (`Chunks::holders`).
     pub set: u32,
@@ -210,7 +208,6 @@ impl Chunks {
         self.tables.next_chunk = self.tables.next_chunk.max(last + 1) + more;
     }
 
-    /// Adds or replaces a chunk.
     pub fn put(&mut self, handle: ChunkHandle, chunk: Chunk) {
         let before = self.tables.chunks.insert(handle, chunk.clone());
         self.index.replace(handle, before.as_ref(), Some(&chunk));
@@ -245,7 +242,6 @@ impl Chunks {
         }
     }
 
-    /// Changes a chunk that exists.
     pub fn change(&mut self, handle: ChunkHandle, how: impl FnOnce(&mut Chunk)) {
         let mut chunk = self[&handle].clone();
         how(&mut chunk);

@@ -27,16 +27,13 @@ pub struct Description {
     pub build: String,
 }
 
-/// Why a backup cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Invalid {
-    /// The file is not a backup.
     NoBackup,
     /// A different version of Cairn wrote it.
     Version,
     /// The file is truncated, or some of its bytes have changed.
     Damaged,
-    /// Reading failed, for this reason.
     Unreadable(String),
 }
 

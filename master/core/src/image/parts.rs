@@ -8,7 +8,6 @@ use common::wire::{encoded_len, from_slice, to_vec};
 
 /// Maximum size of an encoded part. The rest of a Raft message is reserved for the part's length.
 pub const PART_BYTES_MAX: usize = Kind::Raft.payload_bytes_max() - 64;
-/// Maximum number of rows in a part.
 const PART_ROWS: usize = 64;
 /// Maximum size of a fragment, and of the rows of a part with more than one row.
 const PART_BYTES: usize = 1024 * 1024;

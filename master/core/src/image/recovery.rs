@@ -33,7 +33,6 @@ const MEMBER_IDS_SKIPPED: u32 = 1 << 16;
 /// A chunkserver and the public key of its certificate.
 type CertifiedServer = (ServerId, PublicKey);
 
-/// All copies of one chunk.
 #[derive(Clone, Debug, Default)]
 struct ReportedCopies {
     /// The latest configuration that any replica has recorded.
@@ -533,7 +532,6 @@ impl Metadata {
         found
     }
 
-    /// Gives a name to a file that has none yet.
     fn link_into_lost_found(&mut self, file: FileId, wall_ns: i64) -> Answer<()> {
         let to = format!("{FOUND}/{file}").into_bytes();
         self.parent_of(&to, true, wall_ns)?;

@@ -100,7 +100,6 @@ pub struct CacheLeases {
     is_handing_over: bool,
 }
 
-/// The lease of a mount.
 #[derive(Clone, Debug)]
 struct Lease {
     id: CacheLease,
@@ -123,7 +122,6 @@ struct Lease {
 }
 
 impl CacheLeases {
-    /// No mount has a lease yet in this term.
     pub fn new(term: u64, bounds: CacheBounds) -> CacheLeases {
         CacheLeases {
             term,

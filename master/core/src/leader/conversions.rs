@@ -17,7 +17,6 @@ use common::wire::strips::{JobFailure, JobReport};
 use common::{ChunkHandle, Epoch, ErasureCode, FileId, Span, StoreId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Number of chunks that one search examines.
 const SEARCHED_MAX: usize = 16_384;
 /// Maximum number of chunks that are remembered as due. The others are found again later.
 const QUEUE_MAX: usize = 4096;
@@ -36,7 +35,6 @@ const TRUNCATED_DIVISOR: u64 = 4;
 pub struct ConversionLimits {
     /// Shorter chunks keep their replicas. In bytes.
     pub bytes_min: u64,
-    /// Time between two searches.
     pub search_every: Span,
     /// Least time between two jobs of a chunk, if the second one converts it.
     pub backoff_min: Span,
@@ -118,7 +116,6 @@ impl WaitReason {
     }
 }
 
-/// The last job of a chunk.
 #[derive(Clone, Copy, Debug, Default)]
 struct LastJob {
     /// When the job was last seen running, or failed.

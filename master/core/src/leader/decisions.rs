@@ -4,7 +4,6 @@ use crate::{Answer, Command, Metadata, require};
 use common::wire::chunk_master::{StoreReply, StoreRequest};
 use common::{ChunkHandle, Code, Epoch, Feature, StoreId};
 
-/// How a request is decided.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Decision {
     /// Reply at once, without a log entry.

@@ -61,7 +61,6 @@ impl DelegationLeases {
         }
     }
 
-    /// The term to which these records belong.
     pub fn term(&self) -> u64 {
         self.term
     }

@@ -24,7 +24,6 @@ const SELF_FENCED_SHARE: usize = 8;
 const SUSPECTED_FOR: Span = Span::from_ms(10_000);
 const DOUBLINGS_MAX: u32 = 6;
 
-/// The state of a store, as the leader sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StoreLiveness {
     /// The store has a lease and a recent heartbeat.
@@ -64,7 +63,6 @@ pub struct FailureDetector {
     late: BTreeMap<StoreId, Time>,
 }
 
-/// A store that is suspected, or was.
 #[derive(Clone, Copy, Debug)]
 struct Suspect {
     /// When the store was last found faulty.

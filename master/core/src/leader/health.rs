@@ -80,7 +80,6 @@ pub struct LeaderView {
     pub next_failure_ms: BTreeMap<String, u64>,
 }
 
-/// A master, as the leader sees it.
 #[derive(Clone, Debug, Default)]
 pub struct MasterView {
     pub addr: String,
@@ -97,7 +96,6 @@ pub struct MasterView {
     pub clock: Option<(i64, u64)>,
 }
 
-/// Chunks with the same problem.
 #[derive(Default)]
 struct AffectedChunks {
     chunks: u64,

@@ -35,7 +35,6 @@ struct ReportedState {
     fences: Option<EnforcedFences>,
 }
 
-/// The leases of all stores.
 #[derive(Clone, Debug)]
 pub struct Leases {
     /// When this master began to lead. All leases count as renewed then.

@@ -13,7 +13,6 @@ const WAITER_GRACE: Span = Span::from_ms(300);
 /// When this many files have queues, the queues without waiters are removed.
 const QUEUES_MAX: usize = 1024;
 
-/// A range of a file that a client wants to lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WantedRange {
     pub holder: ClientId,

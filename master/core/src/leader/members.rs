@@ -72,7 +72,6 @@ impl Member {
     }
 }
 
-/// The group of masters, as its leader sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Members {
     pub leader: u64,
@@ -146,7 +145,6 @@ impl Members {
         if voters + ready.len() == 2 { BTreeSet::new() } else { ready }
     }
 
-    /// Whether a member can leave the group.
     pub fn can_remove(&self, id: u64, force: bool) -> Result<(), String> {
         if !self.get(id)?.votes {
             return Ok(());

@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 /// the event log records them.
 const REPLICAS_MISSING: &str = "REPLICAS_MISSING";
 
-/// The problems in one health report.
 #[derive(Clone, Debug, Default)]
 struct ProblemSet {
     /// The note for the beginning of each problem.

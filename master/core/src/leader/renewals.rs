@@ -18,9 +18,7 @@ pub struct Heartbeat {
     pub heard: TruncationCursor,
     /// The access list that the store enforces.
     pub access: Option<KnownAccess>,
-    /// Whether the store supports erasure coding.
     pub knows_strips: bool,
-    /// The fences that the store enforces.
     pub fences: Option<EnforcedFences>,
 }
 

@@ -13,7 +13,6 @@ use common::wire::client_master::{REPAIR_ITEMS_MAX, RepairItem};
 use common::{ChunkHandle, Span, StoreId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum number of chunks that a search finds.
 const FOUND_MAX: usize = 4096;
 /// How often the chunks in need of repair are listed, if there are many.
 const LIST_EVERY: Span = Span::from_ms(1000);
@@ -71,7 +70,6 @@ impl Default for RepairTimes {
 #[derive(Clone, Debug, Default)]
 pub struct Repairs {
     pub times: RepairTimes,
-    /// The position at which the search continues.
     cursor: RepairCursor,
     /// When the last search ended, if it has found nothing.
     found_nothing: Option<Time>,
@@ -135,21 +133,18 @@ struct Walk {
     found: Vec<QueuedChunk>,
 }
 
-/// The work that is left in a round.
 #[derive(Clone, Copy, Debug, Default)]
 struct RoundBudget {
     /// Number of chunks that may still be considered.
     chunks_left: usize,
     /// Number of commands that may still be proposed.
     proposals_left: usize,
-    /// Maximum number of attempts in progress.
     attempts_max: usize,
 }
 
 /// A chunk in the repair queue, ordered by the urgency of its flaw.
 pub type QueuedChunk = (Flaw, ChunkHandle);
 
-/// A chunk with a flaw.
 #[derive(Clone, Debug)]
 struct FlawedChunk {
     /// When this leader first saw the flaw.
@@ -159,7 +154,6 @@ struct FlawedChunk {
     why: &'static str,
 }
 
-/// The next step in a round of repairs.
 #[derive(Clone, Debug, PartialEq)]
 pub enum NextRepair {
     /// Propose this for a chunk, and pass on the reply to `Repairs::on_reply`.

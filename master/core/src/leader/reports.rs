@@ -12,14 +12,12 @@ use std::collections::BTreeSet;
 /// A primary's report about replicas of a chunk.
 #[derive(Clone, Debug)]
 pub struct ReplicaReport {
-    /// The primary.
     pub reporter: StoreId,
     pub handle: ChunkHandle,
     /// The epoch in which the reporter is the primary.
     pub epoch: Epoch,
     /// The replicas that seem to fail.
     pub suspects: Vec<StoreId>,
-    /// Whether the replicas are silent or slow.
     pub what: FailureReport,
 }
 

@@ -115,7 +115,6 @@ impl Metadata {
         self.may_grow(file, Totals::of_bytes(length))
     }
 
-    /// Drops all clones in progress.
     pub(crate) fn drop_clones(&mut self) {
         for (to, _) in std::mem::take(&mut self.clones) {
             self.snapshots.discard_fork(to, &mut self.removals);

@@ -131,7 +131,6 @@ impl Metadata {
         self.tree.change_file(id, |inode| inode.push(handle, length));
     }
 
-    /// Checks that a file may grow by `more`.
     pub(crate) fn may_grow(&self, id: FileId, more: Totals) -> Answer<()> {
         self.may_change(id, QuotaDemand::new(Totals::NOTHING, more))
     }

@@ -18,7 +18,6 @@ use common::{ChunkHandle, Code, Epoch, Feature, FileId, Refusal, StoreId};
 const ENTRY_BYTES: usize = 256;
 
 impl Metadata {
-    /// The extended attributes of the inode at a path.
     pub fn xattrs(&self, path: &[u8]) -> Answer<Vec<(Vec<u8>, Vec<u8>)>> {
         let PathTarget::Inode(id) = self.find(path)? else { return Ok(vec![]) };
         let (tree, inner) = self.view(id).expect("just found");
@@ -83,7 +82,6 @@ impl Metadata {
         attr
     }
 
-    /// Attributes of the inode at a path.
     pub fn stat(&self, path: &[u8]) -> Answer<Attr> {
         Ok(match self.find(path)? {
             PathTarget::Inode(id) => self.attr(id),

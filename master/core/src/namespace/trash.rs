@@ -326,7 +326,6 @@ impl Metadata {
         by.is_none_or(|by| self.is_within(by.root, inode))
     }
 
-    /// Whether a client may see an entry of the trash.
     fn may_see_trashed(&self, by: Option<&Limits>, key: TrashKey, trashed: &Trashed) -> bool {
         let directory = || Route::of(&trashed.path).map_or(ROOT, |route| route.from);
         self.may_see(by, key.1) && (by.is_none() || !self.is_extra_link(key) || self.may_see(by, directory()))

@@ -25,7 +25,6 @@ pub fn claimed_before(now_ns: u64, led_ms: u64) -> u64 {
     now_ns.saturating_sub(ms * 1_000_000)
 }
 
-/// Why a file without a name is kept for a while.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub(crate) enum UnnamedReason {
     /// A client is still writing the file, and will name it later.
@@ -141,7 +140,6 @@ impl Unnamed {
         Some(why)
     }
 
-    /// A file that has expired, if there is one.
     pub fn expired(&self, before: &ExpiredBefore) -> Option<FileId> {
         let oldest = |queue, ns| self.before(queue, ns).next();
         oldest(Queue::Uploads, before.uploads_ns)

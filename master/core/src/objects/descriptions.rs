@@ -23,7 +23,6 @@ impl Metadata {
             && (tree.tags().get(file).is_some() || xattrs.any(|(name, _)| name.starts_with(ATTRIBUTE_PREFIX)))
     }
 
-    /// Carries out `BeginWrite`.
     pub(crate) fn begin_write(&mut self, file: FileId, mtime_ns: i64, by: Option<ClientId>, now: i64) {
         if self.tree.file(file).is_some() {
             self.clear_object_metadata(file);

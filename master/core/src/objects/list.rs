@@ -18,7 +18,6 @@ use std::ops::Bound;
 /// wait meanwhile.
 const VISITS_MAX: usize = 4096;
 
-/// A name, and its inode.
 type Entry<'a> = (&'a [u8], FileId);
 
 /// The entries of a directory that a listing has yet to visit.
@@ -39,7 +38,6 @@ enum Kind {
     Hidden,
 }
 
-/// The outcome of a listing request.
 pub(super) enum Listing {
     Page(ObjectPage),
     /// No progress: the next directory is delegated, and must be recalled first.

@@ -45,7 +45,6 @@ pub(super) struct ResolvedKey<'a> {
     pub key: &'a [u8],
     /// The components of the key; never empty.
     pub names: Vec<&'a [u8]>,
-    /// Whether the key ends with `/`.
     pub ends_with_slash: bool,
     /// The bucket, and the inodes of the names as far as they exist. All but the last are directories.
     pub inodes: Vec<FileId>,

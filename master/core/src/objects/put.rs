@@ -32,7 +32,6 @@ enum Data<'a> {
     Parts(Parts),
 }
 
-/// How a put changes quota usage.
 struct UsageChange {
     /// The object that the put replaces.
     replaced: Totals,

@@ -16,7 +16,6 @@ pub(super) struct Spread {
     /// The fewest racks whose loss makes the chunk unreadable.
     pub fatal_racks: usize,
     pub crowding: Crowding,
-    /// The number of distinct racks.
     pub racks: usize,
 }
 

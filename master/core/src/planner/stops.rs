@@ -8,7 +8,6 @@ use common::limits::MIN_REPLICAS;
 use common::{Code, ServerId, StoreId};
 use std::collections::BTreeSet;
 
-/// The effect of stopping one chunkserver.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct StopImpact {
     /// Number of chunks with a replica or strip on the server.

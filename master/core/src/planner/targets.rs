@@ -66,7 +66,6 @@ struct Outcome {
 type Spreads = [Spread; 2];
 const PRESENCE_FILTERS: [fn(&Store) -> bool; 2] = [|store| store.is_up, |store| !store.is_dead];
 
-/// A search for the best store.
 struct Search<'a> {
     case: ChunkPlanner<'a>,
     purpose: Purpose,
@@ -80,7 +79,6 @@ struct Search<'a> {
 }
 
 impl ChunkPlanner<'_> {
-    /// The step that adds a replica.
     pub(super) fn add(self, salt: u64) -> Result<Step, Reason> {
         let mut search = Search::new(self, Purpose::Repair, salt);
         search.try_stores(None);

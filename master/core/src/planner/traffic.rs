@@ -65,7 +65,6 @@ impl Traffic {
     }
 }
 
-/// The bytes of one replica or strip of a chunk.
 pub(super) fn bytes_per_store(state: &Metadata, handle: ChunkHandle, chunk: &Chunk) -> u64 {
     let coded = chunk.code().and_then(|code| Some(code.strip_bytes(state.chunks.coding(handle)?.length)));
     coded.map_or(chunk.length, u64::from)

@@ -25,7 +25,6 @@ pub struct KnownStores {
     pub dead: BTreeSet<StoreId>,
     /// Stores that have been down for so long that all their strips are rebuilt.
     pub long_dead: BTreeSet<StoreId>,
-    /// Stores that support erasure coding.
     pub strip_capable: BTreeSet<StoreId>,
     /// Chunks whose last coding job has failed recently.
     pub paused: BTreeSet<ChunkHandle>,
@@ -183,7 +182,6 @@ impl Rack {
     }
 }
 
-/// All stores at one moment.
 #[derive(Clone, Debug)]
 pub struct StoreView {
     /// Sorted by id.

@@ -15,7 +15,6 @@ use std::collections::BTreeSet;
 const MARKS_MAX: usize = 2;
 
 impl Metadata {
-    /// The chunks that a store has to copy.
     pub fn repairs_for(&self, store: StoreId) -> Vec<RepairInstruction> {
         let mine = self.repairs().filter(|(_, r)| r.target == store);
         mine.filter_map(|(handle, r)| {
@@ -109,7 +108,6 @@ impl Metadata {
         }
     }
 
-    /// Begins an attempt to add a replica.
     pub(crate) fn begin_repair(
         &mut self,
         handle: ChunkHandle,

@@ -11,11 +11,9 @@ pub enum Need {
     Certificate,
     /// A certificate that the leading master recognizes.
     Member,
-    /// A client that may read.
     Read,
     /// A client that may change files and names.
     Write,
-    /// An administrator.
     Admin,
     /// An administrator, also in a permissive cluster: the request decides who belongs to the cluster.
     Control,
@@ -74,7 +72,6 @@ impl RewrittenPaths {
     }
 }
 
-/// The caller of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Requester {
     /// A client without delegations, or one whose id is unknown.

@@ -14,7 +14,6 @@ use common::{
     RequestId, Secret, ServerId, SessionId, StoreId,
 };
 
-/// One entry of the log.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct LogCommand {
     /// Time of the log's clock when the leader proposed the entry, in nanoseconds.
@@ -26,7 +25,6 @@ pub struct LogCommand {
     pub command: Command,
 }
 
-/// The operation of a log entry.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Command {
     /// A client changes metadata, exactly once.
@@ -58,19 +56,13 @@ pub enum Command {
         /// The epoch that this is based on. If the chunk has another one, nothing changes, and the reply is
         /// its configuration.
         epoch: Epoch,
-        /// Replicas to remove.
         remove: Vec<StoreId>,
         /// The new primary. By default the present one stays if it can; otherwise another live replica is
         /// chosen.
         primary: Option<StoreId>,
     },
     /// Fixes the length of a chunk.
-    Seal {
-        handle: ChunkHandle,
-        epoch: Epoch,
-        /// Length in bytes.
-        length: u64,
-    },
+    Seal { handle: ChunkHandle, epoch: Epoch, length: u64 },
     /// Begins an attempt to add a replica to a chunk, on a store that this entry chooses.
     BeginRepair { handle: ChunkHandle, epoch: Epoch },
     /// Ends an attempt that has failed.
@@ -78,26 +70,15 @@ pub enum Command {
     /// A store has copied a chunk completely, and becomes a replica.
     Join { handle: ChunkHandle, epoch: Epoch, replica: StoreId, attempt: u64 },
     /// A replica does not match its checksums. It is removed, and its store deletes it.
-    Condemn {
-        handle: ChunkHandle,
-        epoch: Epoch,
-        /// The store with the corrupt replica.
-        store: StoreId,
-    },
+    Condemn { handle: ChunkHandle, epoch: Epoch, store: StoreId },
     /// Deletes what has expired, in bounded steps.
     Expire {
-        /// Everything older than this has expired.
         before: ExpiredBefore,
         /// Maximum number of inodes to delete.
         budget: u32,
     },
     /// Marks a replica or strip of a chunk to be replaced.
-    Move {
-        handle: ChunkHandle,
-        epoch: Epoch,
-        /// The store that the replica leaves.
-        from: StoreId,
-    },
+    Move { handle: ChunkHandle, epoch: Epoch, from: StoreId },
     /// Ends a move that is not possible. The chunk stays where it is.
     EndMove { handle: ChunkHandle },
     /// Marks a store as suspected although it has a lease, or removes that mark.
@@ -105,14 +86,7 @@ pub enum Command {
     /// A primary is about to write to a chunk that a snapshot may need unchanged.
     Fork { handle: ChunkHandle, epoch: Epoch },
     /// All replicas have created a fork.
-    Forked {
-        handle: ChunkHandle,
-        epoch: Epoch,
-        /// The handle of the fork.
-        to: ChunkHandle,
-        /// The fork's length in bytes.
-        length: u64,
-    },
+    Forked { handle: ChunkHandle, epoch: Epoch, to: ChunkHandle, length: u64 },
     /// A client with lock delegations loses them: it has been silent for too long, or the stores enforce its fence.
     EndLocks { holder: ClientId },
     /// All masters know this state machine version: it applies from here on.
@@ -146,7 +120,6 @@ pub enum Command {
         handle: ChunkHandle,
         /// The epoch in which the store got its task.
         epoch: Epoch,
-        /// The store that reports.
         store: StoreId,
         report: JobReport,
     },
@@ -177,7 +150,6 @@ pub enum Command {
     Load(Minute),
 }
 
-/// An event for the log.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct NewEvent {
     pub note: Note,
@@ -262,7 +234,6 @@ pub enum AccessCommand {
         /// The join token (SHA-256 of its secret), unless an administrator asks.
         token: Option<[u8; 32]>,
     },
-    /// Makes a join token.
     MakeToken {
         /// SHA-256 of the token's secret.
         hash: [u8; 32],
@@ -273,36 +244,44 @@ pub enum AccessCommand {
     HandOver {
         /// The store's uuid.
         store: u128,
-        /// The store's current chunkserver.
         from: ServerId,
         to: ServerId,
     },
-    /// Removes a member.
-    Remove { who: Principal },
+    Remove {
+        who: Principal,
+    },
     /// Adds an authority, which signs from now on. The earlier ones stay trusted.
-    Rotate { authority: AuthorityKey },
+    Rotate {
+        authority: AuthorityKey,
+    },
     /// Ends trust in all authorities but the latest.
     FinishRotation,
     /// Sets whether callers without a certificate are served, too. This is the only entry that an open cluster
     /// accepts before `Found`, and it has no effect until then.
-    SetPermissive { on: bool },
+    SetPermissive {
+        on: bool,
+    },
     /// Certifies a chunkserver that runs without a certificate, under its existing id.
     Enroll {
         /// 128 random bits of the chunkserver, as in `Register`.
         server_uuid: u128,
         key: PublicKey,
-        /// The chunkserver's host name.
         name: String,
     },
     /// Adds a secret from which the keys for capabilities are made.
     AddSecret {
-        /// The secret: random bytes.
         secret: Secret,
     },
     /// Chunkservers and clients have shown certificates of the latest authority. Masters accept it with `Feature::LimitedClients`.
-    Renewed { authority: PublicKey, members: Vec<Principal> },
+    Renewed {
+        authority: PublicKey,
+        members: Vec<Principal>,
+    },
     /// During a rotation: a master has made a new key. Masters accept it with `Feature::LimitedClients`.
-    ReplaceKey { master: u64, key: PublicKey },
+    ReplaceKey {
+        master: u64,
+        key: PublicKey,
+    },
     /// Adds an S3 key. Masters accept it with `Feature::Objects`.
     AddS3Key(NewS3Key),
 }
@@ -354,7 +333,6 @@ impl Command {
 /// The author of a change that no client made, so that it is reported to all mounts.
 pub(crate) const NO_CLIENT: ClientId = ClientId(0);
 
-/// The answer to an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Reply {
     Client(MasterReply),

@@ -18,7 +18,6 @@ fn reader<'a>(answerer: Answerer) -> Description<'a> {
     Description::new(Need::Read, answerer).limited(Limited::Within)
 }
 
-/// A read-only request of an administrator.
 fn admin_query<'a>(answerer: Answerer) -> Description<'a> {
     Description::new(Need::Admin, answerer).event(false)
 }

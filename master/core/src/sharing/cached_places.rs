@@ -172,7 +172,6 @@ impl AffectedPlaces<'_> {
         self.state.orphans_among(files).into_iter().for_each(|file| self.attr(Some(file), false));
     }
 
-    /// Adds a directory that is being delegated.
     pub fn add_delegated(&mut self, directory: FileId) {
         self.list.push(CachedPlace { directory, name: None, inode: None, kind: PlaceKind::Delegated });
     }

@@ -216,12 +216,10 @@ impl Metadata {
         self.delegations.holders.keys().copied()
     }
 
-    /// Whether any directory is delegated.
     pub fn has_delegations(&self) -> bool {
         !self.delegations.directories.is_empty()
     }
 
-    /// The client to which a directory is delegated.
     pub fn delegated_to(&self, directory: FileId) -> Option<ClientId> {
         self.delegations.directories.get(&directory).copied()
     }

@@ -30,7 +30,6 @@ const LOCKS_PAGE_MAX: u32 = 256;
 pub struct Holder {
     /// The client's name, for administrators.
     pub name: String,
-    /// The number of claims that the client holds.
     pub(crate) claims: u32,
 }
 
@@ -43,7 +42,6 @@ pub struct Claim {
     pub(crate) wide: bool,
 }
 
-/// A claim that conflicts with another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LockConflict {
     pub holder: ClientId,
@@ -121,7 +119,6 @@ impl Locks {
         }
     }
 
-    /// All clients that may have claims.
     pub fn holders(&self) -> impl Iterator<Item = ClientId> + '_ {
         self.tables.holders.keys().copied()
     }
@@ -146,7 +143,6 @@ impl Locks {
         self.tables.claims.range(range).map(|((_, holder), claim)| (*holder, claim))
     }
 
-    /// A page of all claims.
     pub(crate) fn list(&self, tree: &Tree, after: Option<ClaimKey>, limit: u32) -> MasterReply {
         let limit = limit.clamp(1, LOCKS_PAGE_MAX) as usize;
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);

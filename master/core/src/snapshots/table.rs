@@ -11,7 +11,6 @@ use common::{ChunkHandle, Code, Epoch, FileId, StoreId};
 use imbl::OrdMap;
 use std::collections::BTreeSet;
 
-/// A snapshot of a directory.
 #[derive(Clone, Debug)]
 pub(crate) struct Snapshot {
     pub head: SnapshotHead,
@@ -34,7 +33,6 @@ pub(crate) struct SnapshotHead {
 }
 
 impl Snapshot {
-    /// Whether the snapshot contains a file.
     pub(crate) fn holds_file(&self, file: FileId) -> bool {
         self.tree.file(file).is_some() && self.contains(file)
     }
@@ -58,7 +56,6 @@ impl Snapshot {
     }
 }
 
-/// An unfinished fork of a chunk.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct PendingFork {
     /// The chunk's epoch when the fork began. In another epoch a new one begins, with another handle.
@@ -249,7 +246,6 @@ impl Snapshots {
         self.keep(number, to, chunks);
     }
 
-    /// Drops the unfinished fork of a chunk.
     pub fn abandon_fork(&mut self, handle: ChunkHandle, removals: &mut Removals) {
         if let Some(PendingFork { to, .. }) = self.tables.forking.remove(&handle) {
             self.discard_fork(to, removals);

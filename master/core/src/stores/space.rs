@@ -82,7 +82,6 @@ impl Stores {
         (racks.len() as u64 >= replicas).then(|| storable_space(&racks, replicas))
     }
 
-    /// The space that each rack has for replicas.
     pub(crate) fn space_of_racks<'a>(&'a self, policy: &'a Policy) -> BTreeMap<&'a str, Space> {
         self.space_by(policy, |store| store.register.rack.as_str())
     }

@@ -53,7 +53,6 @@ pub struct Inode {
     pub body: Body,
 }
 
-/// The contents of an inode.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Body {
     File(FileBody),
@@ -64,7 +63,6 @@ pub enum Body {
         directories: u64,
     },
     Symlink {
-        /// The path to which the symlink points.
         target: Box<[u8]>,
     },
     /// A device, FIFO or socket. It has no contents: the kernel of the machine that opens it implements it.
@@ -100,7 +98,6 @@ impl Extra {
         }
     }
 
-    /// Sets an extended attribute, or removes it.
     pub fn set_xattr(&mut self, name: &[u8], value: Option<&[u8]>) {
         self.xattrs.retain(|(known, _)| known != name);
         if let Some(value) = value {
@@ -132,7 +129,6 @@ enum Parts {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 struct Many {
     parts: Vec<FilePart>,
-    /// Total length in bytes.
     length: u64,
 }
 
@@ -140,7 +136,6 @@ struct Many {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct FilePart {
     pub handle: ChunkHandle,
-    /// Length in bytes.
     pub length: u64,
 }
 
@@ -154,7 +149,6 @@ impl FileBody {
         }
     }
 
-    /// Total length in bytes.
     pub fn length(&self) -> u64 {
         match &self.parts {
             Parts::None => 0,
@@ -244,7 +238,6 @@ impl FileBody {
     }
 }
 
-/// Whether a symlink can point to this path.
 pub(crate) fn is_symlink_target(target: &[u8]) -> bool {
     !target.is_empty() && target.len() <= PATH_BYTES_MAX && !target.contains(&0)
 }

@@ -8,10 +8,8 @@ use std::marker::PhantomData;
 use std::ops::Index;
 use std::sync::Arc;
 
-/// Keys per block.
 const KEYS_PER_BLOCK: u64 = 64;
 
-/// A key that is a number.
 pub(crate) trait Number: Copy {
     fn number(self) -> u64;
     fn of(number: u64) -> Self;
@@ -68,7 +66,6 @@ impl<K: Number, V: Clone> Packed<K, V> {
         self.get(key).is_some()
     }
 
-    /// Inserts a value, and returns the previous one.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         let key = key.number();
         let fresh = || Arc::new(PackedBlock { bits: 0, values: vec![] });

@@ -56,7 +56,6 @@ impl Tags {
         self.0.get(&id).map(PackedTag::unpack)
     }
 
-    /// Sets the tag of an inode, or drops it.
     pub fn set(&mut self, id: FileId, tag: Option<ContentTag>) {
         match tag {
             Some(tag) => _ = self.0.insert(id, PackedTag::of(tag)),

@@ -28,7 +28,6 @@ impl SubtreeBytes {
     }
 }
 
-/// The bytes of unnamed and deleted files.
 #[derive(Default)]
 struct UnnamedBytes {
     unfinished: u128,

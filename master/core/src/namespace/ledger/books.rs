@@ -144,7 +144,6 @@ impl Ledger {
         self.touched.insert(id);
     }
 
-    /// Removes the charge of an inode, if it has one.
     pub fn remove(&mut self, id: FileId) {
         if self.charges.contains_key(&id) {
             self.book(id, Booking::default());

@@ -19,7 +19,6 @@ const RESTART_AFTER_NS: u64 = 60_000_000_000;
 /// A chunk takes at least this much space, in bytes. The masters may not know the length of an open one.
 const CHUNK_BYTES_MIN: u64 = 4096;
 
-/// The state of the leader's search.
 #[derive(Clone, Debug, Default)]
 pub struct CrowdedSearch {
     /// The cursor: trash entries up to this one free no space on crowded stores. It only advances when a

@@ -58,7 +58,6 @@ impl Metadata {
         limits.min_by_key(|space| space.free)
     }
 
-    /// The total and the free space at a path.
     pub fn space_at(&self, path: &[u8]) -> Answer<Space> {
         let id = self.tree.resolve(path)?;
         // A deleted inode has no directories from which it could inherit a policy.
