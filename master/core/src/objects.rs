@@ -24,7 +24,7 @@ use crate::tree::{or_not_found, refuse};
 use crate::{Answer, Limits, Metadata};
 use common::wire::objects::{Condition, Object, ObjectInfo, StatObject, Version};
 use common::{Code, FileId};
-use place::{Intent, ResolvedKey};
+use place::{Intent, KeyPath};
 
 /// The beginning of the names of an object's extended attributes.
 const ATTRIBUTE_PREFIX: &[u8] = b"user.s3.";
@@ -37,7 +37,7 @@ impl Metadata {
             ([], false) => self.visible_directory(&bucket)?,
             ([], true) => {
                 bucket.permits(Intent::Write, &[], b"")?;
-                self.walk_within_limits(&bucket, &[], b"")?[0]
+                self.walk_allowed(&bucket, &[], b"")?[0]
             }
             (key, to_write) => {
                 let place =
@@ -85,7 +85,7 @@ impl Metadata {
     }
 
     /// The object that currently exists at a resolved key.
-    fn object_at(&self, place: &ResolvedKey) -> Option<FileId> {
+    fn object_at(&self, place: &KeyPath) -> Option<FileId> {
         let is_object = |id: &FileId| match place.ends_with_slash {
             true => self.is_directory_key(*id),
             false => self.is_file(*id),

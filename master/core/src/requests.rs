@@ -25,7 +25,7 @@ pub(crate) mod keys;
 mod mutations;
 mod others;
 
-pub(crate) use callers::RewrittenPaths;
+pub(crate) use callers::Rewrites;
 pub use callers::{DelegationConflict, Limits, Need, Requester};
 pub use mutations::describe_mutation;
 pub use others::describe;
@@ -137,7 +137,7 @@ pub(crate) enum Limited {
     /// This function decides, and may rewrite the request to stay within the client's directory.
     Request(fn(&Metadata, &Limits, &mut MasterRequest) -> Answer<()>),
     /// Like `Request`, for a mutation.
-    Mutation(fn(&Metadata, &Limits, &mut Mutation, &mut RewrittenPaths) -> Answer<()>),
+    Mutation(fn(&Metadata, &Limits, &mut Mutation, &mut Rewrites) -> Answer<()>),
 }
 
 type MoreConflicts<'a> = dyn Fn(&Metadata, Requester) -> Option<DelegationConflict> + Send + Sync + 'a;

@@ -13,7 +13,7 @@
 //! A client that must keep history (`history.rs`) is limited in the same way, and its root can be `/`.
 
 use super::refuse;
-use crate::requests::{FileUse, Limited, PathUse, RewrittenPaths};
+use crate::requests::{FileUse, Limited, PathUse, Rewrites};
 use crate::tree::inode::NOWHERE;
 use crate::tree::require_at;
 use crate::{Answer, Description, Limits, LogCommand, Metadata, describe, describe_mutation, require};
@@ -112,14 +112,14 @@ impl Metadata {
     /// # Errors
     /// The client may not send this request. Anything outside the root is refused as if it did not exist.
     pub fn limit_request(&self, by: &Limits, request: &mut MasterRequest) -> Answer<()> {
-        self.confine_request(by, request, &mut RewrittenPaths::default())
+        self.confine_request(by, request, &mut Rewrites::default())
     }
 
     pub(crate) fn confine_request(
         &self,
         by: &Limits,
         request: &mut MasterRequest,
-        replaced: &mut RewrittenPaths,
+        replaced: &mut Rewrites,
     ) -> Answer<()> {
         if let MasterRequest::Mutate { mutation, .. } = request {
             return self.confine_mutation(by, mutation, replaced);
@@ -136,12 +136,7 @@ impl Metadata {
 
     /// Confines a mutation to the client's root. Runs again when the entry is applied, because a rename may
     /// be logged first; so the log contains the mutation as the client wrote it.
-    fn confine_mutation(
-        &self,
-        by: &Limits,
-        mutation: &mut Mutation,
-        replaced: &mut RewrittenPaths,
-    ) -> Answer<()> {
+    fn confine_mutation(&self, by: &Limits, mutation: &mut Mutation, replaced: &mut Rewrites) -> Answer<()> {
         if let Mutation::Conditional(conditional) = mutation {
             return self.confine_mutation(by, &mut conditional.change, replaced);
         }
@@ -162,7 +157,7 @@ impl Metadata {
         &self,
         by: &Limits,
         request: Description,
-        replaced: &mut RewrittenPaths,
+        replaced: &mut Rewrites,
     ) -> Answer<Vec<PathBytes>> {
         let Limited::Within = request.limited else { return no_right(by.client) };
         let mut paths = vec![];
@@ -183,7 +178,7 @@ impl Metadata {
         by: &Limits,
         path: &mut PathBytes,
         how: PathUse,
-        replaced: &mut RewrittenPaths,
+        replaced: &mut Rewrites,
     ) -> Answer<()> {
         let Route { from, names } = crate::tree::route(path)?;
         if from != FileId::ROOT {
@@ -229,7 +224,7 @@ impl Metadata {
         &self,
         by: &Limits,
         change: &mut Mutation,
-        replaced: &mut RewrittenPaths,
+        replaced: &mut Rewrites,
     ) -> Answer<()> {
         let Mutation::Publish { file, path, .. } = change else { return no_right(by.client) };
         self.limit_path(by, path, PathUse::Creates, replaced)?;
@@ -239,12 +234,7 @@ impl Metadata {
         require(!self.snapshot_needs_last_chunk(*file), Code::BadArgument, file)
     }
 
-    pub(crate) fn limit_add_chunk(
-        &self,
-        by: &Limits,
-        change: &mut Mutation,
-        _: &mut RewrittenPaths,
-    ) -> Answer<()> {
+    pub(crate) fn limit_add_chunk(&self, by: &Limits, change: &mut Mutation, _: &mut Rewrites) -> Answer<()> {
         let Mutation::AddChunk { file, declare, .. } = change else { return no_right(by.client) };
         self.limit_inode(by, *file)?;
         if self.snapshot_needs_last_chunk(*file) {
@@ -257,12 +247,7 @@ impl Metadata {
 
     /// Removes the write reports for files outside the root, and keeps the rest. `answer_reports` lists the
     /// removed files in the reply.
-    pub(crate) fn limit_reports(
-        &self,
-        by: &Limits,
-        change: &mut Mutation,
-        _: &mut RewrittenPaths,
-    ) -> Answer<()> {
+    pub(crate) fn limit_reports(&self, by: &Limits, change: &mut Mutation, _: &mut Rewrites) -> Answer<()> {
         let Mutation::ReportWrites { files } = change else { return no_right(by.client) };
         files.retain_mut(|report| {
             // The reported chunk could belong to another file, so it is checked separately.
@@ -276,7 +261,7 @@ impl Metadata {
         &self,
         by: &Limits,
         change: &mut Mutation,
-        _: &mut RewrittenPaths,
+        _: &mut Rewrites,
     ) -> Answer<()> {
         let Mutation::KeepOrphans { files } = change else { return no_right(by.client) };
         files.retain(|file| self.is_within(by.root, *file));
@@ -289,7 +274,7 @@ impl Metadata {
         &self,
         by: &Limits,
         change: &mut Mutation,
-        _: &mut RewrittenPaths,
+        _: &mut Rewrites,
     ) -> Answer<()> {
         use DelegationRequest::{Delegate, DelegateUnderQuota, Reserve};
         let Mutation::Delegation(request) = change else { return no_right(by.client) };
@@ -320,12 +305,7 @@ impl Metadata {
 
     /// A client can always return its lock delegations. Otherwise a file that was moved out of its root would
     /// stay locked.
-    pub(crate) fn limit_unclaim(
-        &self,
-        by: &Limits,
-        change: &mut Mutation,
-        _: &mut RewrittenPaths,
-    ) -> Answer<()> {
+    pub(crate) fn limit_unclaim(&self, by: &Limits, change: &mut Mutation, _: &mut Rewrites) -> Answer<()> {
         let Mutation::Unclaim { holder, of, .. } = *change else { return no_right(by.client) };
         match self.locks.tables().claims.contains_key(&(of, holder)) {
             true => Ok(()),
@@ -432,7 +412,7 @@ impl Metadata {
         mutation: &Mutation,
         by: &Limits,
     ) -> MasterReply {
-        let (requested, mut mutation, mut replaced) = (mutation, mutation.clone(), RewrittenPaths::default());
+        let (requested, mut mutation, mut replaced) = (mutation, mutation.clone(), Rewrites::default());
         let reply = match self.confine_mutation(by, &mut mutation, &mut replaced) {
             Ok(()) => self.acting_as(by.client, |state| state.mutate(entry, &mutation, Some(by))),
             Err(refusal) => return MasterReply::refused(refusal.code, refusal.about),

@@ -1,6 +1,6 @@
 //! Answers to the requests that only read the state.
 
-use crate::requests::RewrittenPaths;
+use crate::requests::Rewrites;
 use crate::{Answer, Limits, Metadata, require};
 use common::limits::LIST_PAGE_MAX;
 use common::wire::ChunkConfig;
@@ -16,7 +16,7 @@ impl Metadata {
     /// The request is refused. `Unexpected` means that it is a mutation, or needs data that only the leader
     /// has.
     pub fn answer(&self, by: Option<&Limits>, mut request: MasterRequest) -> Answer<MasterReply> {
-        let mut replaced = RewrittenPaths::default();
+        let mut replaced = Rewrites::default();
         if let Some(by) = by {
             self.confine_request(by, &mut request, &mut replaced)?;
         }

@@ -122,7 +122,7 @@ struct LastJob {
     at: Time,
     failure: Option<JobFailure>,
     /// How many jobs in a row have failed for a cause that is likely to last.
-    lasting_failures: u32,
+    failures: u32,
     /// The time of the file's last data change when the job began. A later change may remove the cause of a
     /// failure.
     changed_ns: i64,
@@ -130,14 +130,13 @@ struct LastJob {
 
 impl LastJob {
     /// The number of failures that count for the backoff: none if the file's data has changed since.
-    fn lasting_failures(&self, changed_ns: i64) -> u32 {
-        if self.failure.is_some() && self.changed_ns == changed_ns { self.lasting_failures } else { 0 }
+    fn failures(&self, changed_ns: i64) -> u32 {
+        if self.failure.is_some() && self.changed_ns == changed_ns { self.failures } else { 0 }
     }
 
     /// Whether the chunk is still in its backoff, which starts at `pause`.
     fn is_backing_off(&self, now: Time, pause: Span, changed_ns: i64) -> bool {
-        let doubled =
-            pause.0.saturating_mul(1 << self.lasting_failures(changed_ns).saturating_sub(1).min(32));
+        let doubled = pause.0.saturating_mul(1 << self.failures(changed_ns).saturating_sub(1).min(32));
         now.since(self.at) < Span(doubled).min(BACKOFF_MAX)
     }
 }
@@ -186,12 +185,9 @@ impl Conversions {
 
     fn on_failure(&mut self, now: Time, handle: ChunkHandle, why: JobFailure) {
         let last_job = self.last_jobs.entry(handle).or_default();
-        let lasting_failures = if matches!(why, JobFailure::Written | JobFailure::Late) {
-            0
-        } else {
-            last_job.lasting_failures + 1
-        };
-        *last_job = LastJob { at: now, failure: Some(why), lasting_failures, ..*last_job };
+        let failures =
+            if matches!(why, JobFailure::Written | JobFailure::Late) { 0 } else { last_job.failures + 1 };
+        *last_job = LastJob { at: now, failure: Some(why), failures, ..*last_job };
     }
 
     /// Commands that end the jobs that have taken too long, or one of whose stores is down.
@@ -371,10 +367,9 @@ impl Conversions {
             if let Some(plan) = plan {
                 let changed_ns =
                     policy_of(state, handle, chunk, &mut Policies::new()).map_or(0, |(_, ns)| ns);
-                let lasting_failures =
-                    self.last_jobs.get(&handle).map_or(0, |last_job| last_job.lasting_failures(changed_ns));
-                self.last_jobs
-                    .insert(handle, LastJob { at: now, failure: None, lasting_failures, changed_ns });
+                let failures =
+                    self.last_jobs.get(&handle).map_or(0, |last_job| last_job.failures(changed_ns));
+                self.last_jobs.insert(handle, LastJob { at: now, failure: None, failures, changed_ns });
                 return Some(Command::Recode { handle, epoch: chunk.epoch, plan });
             }
         }

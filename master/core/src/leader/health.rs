@@ -162,7 +162,7 @@ fn sole_id_or<T: Ord + Display>(ids: impl IntoIterator<Item = T>, or: &str) -> S
 }
 
 /// The first ids or names of a list: `cs1, cs2 and 3 more`.
-fn abbreviated_list<T: Display>(all: impl IntoIterator<Item = T>) -> String {
+fn short_list<T: Display>(all: impl IntoIterator<Item = T>) -> String {
     let all: Vec<String> = all.into_iter().map(|item| item.to_string()).collect();
     let shown = all[..all.len().min(PROBLEM_ITEMS_MAX)].join(", ");
     match all.len().saturating_sub(PROBLEM_ITEMS_MAX) {
@@ -177,8 +177,8 @@ fn how_to_start(kind: &str, hosts: &BTreeSet<String>, view: &LeaderView) -> Stri
     let is_local = hosts.iter().all(|host| is_loopback(host) == Some(true));
     let (place, there) = match hosts.len() {
         _ if is_local => ("its host".into(), "on that host"),
-        1 => (format!("host {}", abbreviated_list(hosts)), "on that host"),
-        _ => (format!("hosts {}", abbreviated_list(hosts)), "on one of these hosts at a time"),
+        1 => (format!("host {}", short_list(hosts)), "on that host"),
+        _ => (format!("hosts {}", short_list(hosts)), "on one of these hosts at a time"),
     };
     let cost = match view.masters.is_empty() || hosts.iter().all(|host| has_majority_without(host, view)) {
         true => "",
@@ -418,11 +418,11 @@ impl HealthCheck<'_> {
             let server = self.stores.get(id).map_or(String::new(), |store| format!(" on {}", store.server));
             format!("{id}{server}{}", self.location_of_store(*id))
         };
-        let start = (!servers.is_empty()).then(|| format!("start {}", abbreviated_list(&servers)));
+        let start = (!servers.is_empty()).then(|| format!("start {}", short_list(&servers)));
         let disk = if disks.len() == 1 { "disk" } else { "disks" };
         let replace = (!disks.is_empty())
-            .then(|| format!("return the {disk} of {}", abbreviated_list(disks.iter().map(place))));
-        let join = (!revoked.is_empty()).then(|| format!("let {} join again", abbreviated_list(&revoked)));
+            .then(|| format!("return the {disk} of {}", short_list(disks.iter().map(place))));
+        let join = (!revoked.is_empty()).then(|| format!("let {} join again", short_list(&revoked)));
         start.into_iter().chain(join).chain(replace).collect::<Vec<_>>().join(", and ")
     }
 

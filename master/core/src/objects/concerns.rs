@@ -7,7 +7,7 @@
 
 use super::list::{Listing, split_prefix};
 use crate::requests::keys::{UsedKey, keys_of_deletions, keys_of_put, used};
-use crate::requests::{PathUse, RewrittenPaths};
+use crate::requests::{PathUse, Rewrites};
 use crate::sharing::cached_places::AffectedPlaces;
 use crate::tree::inode::Origin;
 use crate::tree::uploads::is_uploads;
@@ -44,7 +44,7 @@ impl Metadata {
         &self,
         by: &Limits,
         change: &mut Mutation,
-        _: &mut RewrittenPaths,
+        _: &mut Rewrites,
     ) -> Answer<()> {
         match &*change {
             Mutation::PutObject(put) => self.limit_keys(by, &put.bucket, keys_of_put(put)),
@@ -64,7 +64,7 @@ impl Metadata {
         let own = BucketRef { path: bucket.path.clone(), s3_key: None };
         let bucket = self.bucket(Some(by), &own)?;
         keys.into_iter().try_for_each(|(names, _)| {
-            match self.walk_within_limits(&bucket, &names, &names.join(&b'/')) {
+            match self.walk_allowed(&bucket, &names, &names.join(&b'/')) {
                 Err(refusal) if refusal.code == Code::NoRight => Err(refusal),
                 _ => Ok(()),
             }
@@ -82,7 +82,7 @@ impl Metadata {
         let is_allowed = |(names, _): &UsedKey| {
             names.first().is_some_and(|name| is_uploads(name))
                 || !self
-                    .walk_within_limits(&resolved, names, b"")
+                    .walk_allowed(&resolved, names, b"")
                     .is_err_and(|refusal| refusal.code == Code::NoRight)
         };
         keys.into_iter().filter(is_allowed).find_map(|(names, how)| {

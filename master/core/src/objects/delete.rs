@@ -1,6 +1,6 @@
 //! Deletes objects, uploads and buckets, and the directories that were only there for them.
 
-use super::place::{Bucket, Intent, ResolvedKey};
+use super::place::{Bucket, Intent, KeyPath};
 use crate::tree::inode::Origin;
 use crate::tree::uploads::is_uploads;
 use crate::tree::{or_not_found, require_at};
@@ -27,7 +27,7 @@ impl Metadata {
         let needs_bucket = request.deletions.iter().any(|deletion| !matches!(deletion, Deletion::Unnamed(_)));
         // `NoRight` is reported per deletion. Otherwise the form of the reply would reveal whether the bucket
         // exists.
-        if let Err(refusal) = self.walk_within_limits(&bucket, &[], b"")
+        if let Err(refusal) = self.walk_allowed(&bucket, &[], b"")
             && refusal.code == Code::NoBucket
             && needs_bucket
         {
@@ -88,7 +88,7 @@ impl Metadata {
     fn delete_empty_directory(&mut self, bucket: &Bucket, name: &[u8], trash: bool, now: i64) -> Answer<()> {
         let place = self.resolve_key(bucket, name, Intent::Write)?;
         // Require access to the parent, so that no client removes the directory to which it is limited.
-        self.walk_within_limits(bucket, &place.names[..place.names.len() - 1], name)?;
+        self.walk_allowed(bucket, &place.names[..place.names.len() - 1], name)?;
         let directory = or_not_found(place.found().filter(|id| self.tree.is_directory(*id)), name)?;
         let uploads = self.tree.child(directory, UPLOADS.as_bytes());
         let ignored = uploads.filter(|uploads| self.entries_in(*uploads) == Some(0));
@@ -102,7 +102,7 @@ impl Metadata {
     }
 
     /// Removes the name to which a key leads.
-    pub(super) fn remove_key(&mut self, bucket: &Bucket, place: &ResolvedKey, trash: bool, now: i64) {
+    pub(super) fn remove_key(&mut self, bucket: &Bucket, place: &KeyPath, trash: bool, now: i64) {
         let is_part = bucket.is_in_uploads || place.names.iter().any(|name| is_uploads(name));
         let (parent, name) = place.entry();
         if !trash || is_part {
@@ -120,7 +120,7 @@ impl Metadata {
 
     /// Removes the empty implicit directory at this depth of a key's path, and the ancestors that become
     /// empty, up to the bucket. Only the highest one is unlinked.
-    pub(super) fn prune(&mut self, place: &ResolvedKey, depth: usize, now: i64) {
+    pub(super) fn prune(&mut self, place: &KeyPath, depth: usize, now: i64) {
         let goes = |at: &usize| {
             let directory = place.inodes[*at];
             self.tree.inodes()[&directory].origin() == Origin::Put

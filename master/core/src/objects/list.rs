@@ -82,7 +82,7 @@ impl Metadata {
         let ListObjects { prefix, after, .. } = request;
         let bucket = self.bucket(by, &request.bucket)?;
         let (names, stem) = split_prefix(prefix);
-        let inodes = self.walk_within_limits(&bucket, &names, prefix)?;
+        let inodes = self.walk_allowed(&bucket, &names, prefix)?;
         let has_keys = prefix.len() <= KEY_BYTES_MAX
             && names.iter().all(|name| is_key_name(name))
             && !bucket.is_reserved(&names)

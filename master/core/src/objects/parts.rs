@@ -4,7 +4,7 @@
 //! holds would be deleted or overwritten while the snapshot needs it. So such parts are refused, and the
 //! client copies them.
 
-use super::place::{Bucket, ResolvedKey};
+use super::place::{Bucket, KeyPath};
 use crate::requests::keys::names_of_upload;
 use crate::tree::inode::{Body, Origin};
 use crate::tree::{refuse, require_at};
@@ -29,10 +29,10 @@ pub(super) struct Parts {
 
 impl Metadata {
     /// The directory of an upload, if it can be removed. It can lie outside the directory of an S3 key.
-    pub(super) fn upload<'a>(&self, bucket: &Bucket, upload: &'a [u8]) -> Answer<ResolvedKey<'a>> {
+    pub(super) fn upload<'a>(&self, bucket: &Bucket, upload: &'a [u8]) -> Answer<KeyPath<'a>> {
         let names = names_of_upload(upload);
-        let inodes = self.inodes_along(self.walk_within_limits(&bucket.for_caller(), &[], b"")?[0], &names);
-        let place = ResolvedKey { key: upload, names, ends_with_slash: true, inodes };
+        let inodes = self.inodes_along(self.walk_allowed(&bucket.for_caller(), &[], b"")?[0], &names);
+        let place = KeyPath { key: upload, names, ends_with_slash: true, inodes };
         let is_upload = |id: &FileId| id.snapshot_and_file().0 == 0 && self.tree.is_directory(*id);
         match place.found().filter(is_upload) {
             Some(directory) => self.refuse_with_snapshots(directory, upload).map(|()| place),
@@ -41,7 +41,7 @@ impl Metadata {
     }
 
     /// Removes the directory of an upload. What is in it is deleted later, in bounded steps.
-    pub(super) fn remove_upload(&mut self, upload: &ResolvedKey, now: i64) {
+    pub(super) fn remove_upload(&mut self, upload: &KeyPath, now: i64) {
         let (parent, name) = upload.entry();
         self.remove_name(parent, name, now);
         self.prune(upload, upload.names.len() - 1, now);
@@ -49,12 +49,7 @@ impl Metadata {
 
     /// The parts of an upload, except `left_out`. Refuses unless they match the client's digest and their
     /// chunks can be moved to another file.
-    pub(super) fn movable_parts(
-        &self,
-        upload: &ResolvedKey,
-        digest: u128,
-        left_out: &[FileId],
-    ) -> Answer<Parts> {
+    pub(super) fn movable_parts(&self, upload: &KeyPath, digest: u128, left_out: &[FileId]) -> Answer<Parts> {
         let directory = upload.found().expect("`upload` found it");
         let can_move = |holds: bool, why_not: &str| require(holds, Code::PartsShared, why_not);
         can_move(self.entries_in(directory) <= Some(PARTS_MAX + LEFT_OUT_MAX as u64), "too many parts")?;

@@ -41,7 +41,7 @@ struct Root {
 }
 
 /// An object key, resolved to inodes as far as they exist.
-pub(super) struct ResolvedKey<'a> {
+pub(super) struct KeyPath<'a> {
     pub key: &'a [u8],
     /// The components of the key; never empty.
     pub names: Vec<&'a [u8]>,
@@ -50,7 +50,7 @@ pub(super) struct ResolvedKey<'a> {
     pub inodes: Vec<FileId>,
 }
 
-impl ResolvedKey<'_> {
+impl KeyPath<'_> {
     /// The inode of the key's last component, if it exists.
     pub fn found(&self) -> Option<FileId> {
         self.inodes.get(self.names.len()).copied()
@@ -135,8 +135,8 @@ impl Metadata {
         let both = bucket.directory.zip(bucket.s3_key);
         let is_above = both.is_some_and(|(at, root)| self.tree.above(root.directory).any(|dir| dir == at));
         let inodes = match is_above {
-            true => self.walk_within_limits(&bucket.for_caller(), &[], b"")?,
-            false => self.walk_within_limits(bucket, &[], b"")?,
+            true => self.walk_allowed(&bucket.for_caller(), &[], b"")?,
+            false => self.walk_allowed(bucket, &[], b"")?,
         };
         Ok(inodes[0])
     }
@@ -147,21 +147,16 @@ impl Metadata {
         bucket: &Bucket,
         key: &'k [u8],
         intent: Intent,
-    ) -> Answer<ResolvedKey<'k>> {
+    ) -> Answer<KeyPath<'k>> {
         let (names, ends_with_slash) = names_of_key(key)?;
         bucket.permits(intent, &names, key)?;
-        let inodes = self.walk_within_limits(bucket, &names, key)?;
-        Ok(ResolvedKey { key, names, ends_with_slash, inodes })
+        let inodes = self.walk_allowed(bucket, &names, key)?;
+        Ok(KeyPath { key, names, ends_with_slash, inodes })
     }
 
     /// The existing inodes from the bucket along these names, if the request has access to them. `key` is for
     /// the refusal.
-    pub(super) fn walk_within_limits(
-        &self,
-        bucket: &Bucket,
-        names: &[&[u8]],
-        key: &[u8],
-    ) -> Answer<Vec<FileId>> {
+    pub(super) fn walk_allowed(&self, bucket: &Bucket, names: &[&[u8]], key: &[u8]) -> Answer<Vec<FileId>> {
         let inodes = bucket.directory.map_or(vec![], |directory| self.inodes_along(directory, names));
         if !bucket.can_see(&inodes) {
             let what = match key {

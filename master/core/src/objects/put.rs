@@ -2,7 +2,7 @@
 
 use super::ATTRIBUTE_PREFIX;
 use super::parts::Parts;
-use super::place::{Bucket, Intent, ResolvedKey};
+use super::place::{Bucket, Intent, KeyPath};
 use crate::namespace::quota::admission::{DemandKind, QuotaDemand};
 use crate::tree::inode::{Inode, Origin};
 use crate::tree::totals::Totals;
@@ -28,7 +28,7 @@ enum Data<'a> {
     /// A file without a name, and its length.
     File(FileId, u64),
     /// An existing object that is renamed from this key.
-    Moved(FileId, ResolvedKey<'a>),
+    Moved(FileId, KeyPath<'a>),
     Parts(Parts),
 }
 
@@ -70,7 +70,7 @@ impl Metadata {
         Ok(self.object_info(id))
     }
 
-    fn put_attributes(&mut self, place: &ResolvedKey, put: &PutObject, now: i64) -> Answer<FileId> {
+    fn put_attributes(&mut self, place: &KeyPath, put: &PutObject, now: i64) -> Answer<FileId> {
         let id = or_not_found(self.object_at(place), place.key)?;
         self.check_object_condition(put.condition, Some(id), place.key)?;
         let attributes = self.validated_attributes(Some(id), &put.attributes)?;
@@ -82,7 +82,7 @@ impl Metadata {
     fn put_directory(
         &mut self,
         bucket: &Bucket,
-        place: &ResolvedKey,
+        place: &KeyPath,
         put: &PutObject,
         now: i64,
     ) -> Answer<FileId> {
@@ -120,7 +120,7 @@ impl Metadata {
         &mut self,
         by: Option<&Limits>,
         bucket: &Bucket,
-        place: &ResolvedKey,
+        place: &KeyPath,
         put: &PutObject,
         now: i64,
     ) -> Answer<FileId> {
@@ -132,10 +132,7 @@ impl Metadata {
             }
             _ => None,
         };
-        if upload
-            .as_ref()
-            .and_then(ResolvedKey::found)
-            .is_some_and(|directory| place.inodes.contains(&directory))
+        if upload.as_ref().and_then(KeyPath::found).is_some_and(|directory| place.inodes.contains(&directory))
         {
             return Err(Refusal::new(Code::BadArgument, "the key lies in the directory of its own upload"));
         }
@@ -198,7 +195,7 @@ impl Metadata {
         by: Option<&Limits>,
         bucket: &Bucket,
         source: &'a Source,
-        upload: Option<&ResolvedKey>,
+        upload: Option<&KeyPath>,
     ) -> Answer<Data<'a>> {
         match source {
             Source::Empty | Source::Present => Ok(Data::Empty),
@@ -230,7 +227,7 @@ impl Metadata {
         data: &Data,
         old: Option<FileId>,
         directories: u64,
-        upload: Option<&ResolvedKey>,
+        upload: Option<&KeyPath>,
     ) -> UsageChange {
         // A file with several names still counts where one of the others is.
         let weight = |id| if self.tree.names(id) == 1 { self.cost(id) } else { Totals::NOTHING };
@@ -251,7 +248,7 @@ impl Metadata {
 
     /// Checks the quotas for a put. The refusal only names the directory and its usage if the request may see
     /// it.
-    fn check_put_quotas(&self, bucket: &Bucket, place: &ResolvedKey, usage: &UsageChange) -> Answer<()> {
+    fn check_put_quotas(&self, bucket: &Bucket, place: &KeyPath, usage: &UsageChange) -> Answer<()> {
         if self.quotas.is_empty() {
             return Ok(());
         }
@@ -287,7 +284,7 @@ impl Metadata {
     }
 
     /// How many of the first `depth` names of a key have to be created as directories.
-    fn missing_directories(&self, place: &ResolvedKey, depth: usize) -> Answer<u64> {
+    fn missing_directories(&self, place: &KeyPath, depth: usize) -> Answer<u64> {
         let there = depth.min(place.inodes.len() - 1);
         match self.tree.is_directory(place.inodes[there]) {
             true => Ok((depth - there) as u64),
@@ -297,7 +294,7 @@ impl Metadata {
 
     /// Creates the missing directories among the first `depth` components of a key, and returns the deepest
     /// one.
-    fn make_directories(&mut self, bucket: &Bucket, place: &ResolvedKey, depth: usize, now: i64) -> FileId {
+    fn make_directories(&mut self, bucket: &Bucket, place: &KeyPath, depth: usize, now: i64) -> FileId {
         let there = depth.min(place.inodes.len() - 1);
         let uploads_at = place.names.iter().position(|name| is_uploads(name));
         let mut parent = place.inodes[there];
@@ -329,7 +326,7 @@ impl Metadata {
         self.tree.change(id, |inode| inode.set_origin(Origin::Put));
     }
 
-    fn move_key(&mut self, file: FileId, from: &ResolvedKey, parent: FileId, name: &[u8], now: i64) {
+    fn move_key(&mut self, file: FileId, from: &KeyPath, parent: FileId, name: &[u8], now: i64) {
         let (old_parent, old_name) = from.entry();
         self.change_keys(old_parent, |state| _ = state.tree.unlink(old_parent, old_name, now));
         self.change_keys(parent, |state| state.tree.link(parent, name.to_vec(), file, now));

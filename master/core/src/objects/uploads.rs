@@ -13,7 +13,7 @@ impl Metadata {
         below: &BucketRef,
         after: FileId,
     ) -> Answer<Vec<FileId>> {
-        let top = self.walk_within_limits(&self.bucket(by, below)?, &[], b"")?[0];
+        let top = self.walk_allowed(&self.bucket(by, below)?, &[], b"")?[0];
         let rest = self.tree.uploads().after(after);
         let within = rest.filter(|bucket| self.tree.above(*bucket).any(|directory| directory == top));
         Ok(within.take(LIST_PAGE_MAX as usize).collect())

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 /// Maximum number of strips that are rebuilt on a store at a time.
 pub(super) const REBUILDS_MAX: usize = 4;
 /// The number of a store's concurrent copies that non-urgent moves leave free for repairs.
-const COPIES_RESERVED_FOR_REPAIRS: usize = 4;
+const REPAIR_SLOTS: usize = 4;
 
 /// Why a target store is needed, which decides the placement rules that may be relaxed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -228,11 +228,7 @@ impl<'a> Search<'a> {
     }
 
     fn is_busy(&self, target: &Store) -> bool {
-        let kept = if matches!(self.purpose, Purpose::Label | Purpose::Balance) {
-            COPIES_RESERVED_FOR_REPAIRS
-        } else {
-            0
-        };
+        let kept = if matches!(self.purpose, Purpose::Label | Purpose::Balance) { REPAIR_SLOTS } else { 0 };
         match self.is_coded() {
             true => target.rebuilds >= REBUILDS_MAX,
             false => {

@@ -60,9 +60,9 @@ pub struct Limits {
 
 /// The paths that were rewritten for a limited client, each as a pair of new and original text.
 #[derive(Default)]
-pub(crate) struct RewrittenPaths(pub Vec<(String, String)>);
+pub(crate) struct Rewrites(pub Vec<(String, String)>);
 
-impl RewrittenPaths {
+impl Rewrites {
     /// Puts the client's original path back into a refusal.
     pub fn restore(&self, refusal: Refusal) -> Refusal {
         match self.0.iter().find(|(replaced, _)| *replaced == refusal.about) {

@@ -17,7 +17,7 @@ pub(super) struct PendingChange {
     /// The entries that the change affects, and whether invalidations were issued for each.
     pub places: BTreeMap<CachedPlace, bool>,
     /// The unconfirmed invalidations, each as lease number and invalidation number.
-    awaited_invalidations: BTreeSet<(u64, u64)>,
+    awaited: BTreeSet<(u64, u64)>,
     /// Since when conflicting changes have blocked this change.
     blocked_since: Option<Time>,
     is_proposed: bool,
@@ -60,9 +60,8 @@ impl CacheLeases {
     /// Registers a pending change. Call `end_change` once it is applied, or can no longer be applied.
     pub fn begin_change(&mut self, by: Option<Author>) -> u64 {
         let number = self.number();
-        let (places, awaited_invalidations) = (BTreeMap::new(), BTreeSet::new());
-        let new =
-            PendingChange { by, places, awaited_invalidations, blocked_since: None, is_proposed: false };
+        let (places, awaited) = (BTreeMap::new(), BTreeSet::new());
+        let new = PendingChange { by, places, awaited, blocked_since: None, is_proposed: false };
         self.changes.insert(number, new);
         number
     }
@@ -218,7 +217,7 @@ impl CacheLeases {
                 own: change.by.filter(|by| by.mount == lease.id.mount).map(|by| by.number),
             };
             lease.unconfirmed.insert(invalidation.number, (invalidation, now));
-            change.awaited_invalidations.insert((number, lease.last_invalidation));
+            change.awaited.insert((number, lease.last_invalidation));
             self.to_wake.insert(number);
         }
         self.hot.count_invalidations(directory, now, 1);
@@ -228,13 +227,13 @@ impl CacheLeases {
     /// are none.
     fn wait_deadline(&mut self, now: Time, change: &mut PendingChange) -> Option<Time> {
         let mut first = None;
-        for (number, invalidation) in std::mem::take(&mut change.awaited_invalidations) {
+        for (number, invalidation) in std::mem::take(&mut change.awaited) {
             let Some(lease) = self.leases.get(&number) else { continue };
             let Some((unconfirmed, since)) = lease.unconfirmed.get(&invalidation) else { continue };
             let (until, mount, directory, since) =
                 (lease.until, lease.id.mount, unconfirmed.directory, *since);
             if until > now {
-                change.awaited_invalidations.insert((number, invalidation));
+                change.awaited.insert((number, invalidation));
                 first = Some(first.map_or(until, |first: Time| first.min(until)));
             } else {
                 self.end(number);

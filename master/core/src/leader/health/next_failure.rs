@@ -1,7 +1,7 @@
 //! Finds weaknesses that would make the next failure costly: the cluster is too small, a rack is full, or
 //! servers have addresses that only their own machine reaches. An administrator can accept the size of a small cluster.
 
-use super::{HealthCheck, LeaderView, abbreviated_list, is_low, problem};
+use super::{HealthCheck, LeaderView, is_low, problem, short_list};
 use crate::Holders;
 use crate::stores::AcceptedSize;
 use common::ServerId;
@@ -209,7 +209,7 @@ impl HealthCheck<'_> {
         let servers: BTreeSet<&String> = with(true).map(|(name, _)| name).collect();
         let remedy = format!(
             "Other machines cannot reach a loopback address. On the hosts of {}, set `bind` (for a master, `listen`) to an address that they can reach, and restart the server.",
-            abbreviated_list(servers)
+            short_list(servers)
         );
         let count = items.len() as u64;
         (count > 0).then(|| problem("ADDRESS_LOCAL", severity, count, 0, items, remedy))
