@@ -13,7 +13,7 @@ use crate::support::find_cluster;
 use crate::support::output::{eprint_line, print_line};
 use anyhow::{Context, bail, ensure};
 use client::Client;
-use mount::{Mounted, Plan};
+use mount::{KeeperConfig, Mounted};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -89,7 +89,7 @@ fn run_keeper(point: PathBuf, wait: Duration, in_background: bool) -> anyhow::Re
         let _ = mounted_tx.send(mounted);
     };
     let program = std::env::current_exe()?;
-    let kept = mount::keep(Plan { point: point.clone(), program, arguments, wait }, announce);
+    let kept = mount::keep(KeeperConfig { point: point.clone(), program, arguments, wait }, announce);
     kept.with_context(|| format!("mount on {}", point.display()))
 }
 

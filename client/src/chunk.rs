@@ -218,9 +218,9 @@ impl ChunkIo {
         match self.masters.capabilities().of(config.handle, store) {
             Some(capability) => {
                 let request = LimitedRequest { capability, request };
-                conn.send_noting(&request, epoch, payload, progress).await
+                conn.send_with_progress(&request, epoch, payload, progress).await
             }
-            None => conn.send_noting(&request, epoch, payload, progress).await,
+            None => conn.send_with_progress(&request, epoch, payload, progress).await,
         }
     }
 

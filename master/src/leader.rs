@@ -497,7 +497,9 @@ impl Leader {
     /// Records when a store's heartbeat was received.
     pub fn on_heartbeat(&self, store: StoreId, session: SessionId, received: Instant) {
         let received = self.time_of(received);
-        self.decide(|leadership, state, _| leadership.leases.on_heard(state, store, session, received));
+        self.decide(|leadership, state, _| {
+            leadership.leases.on_store_contact(state, store, session, received)
+        });
     }
 
     /// Renews a store's lease, if it still has it. A majority must have confirmed this master after the heartbeat was
@@ -532,10 +534,10 @@ impl Leader {
     }
 
     /// Records the time of the last contact with a client that holds lock delegations.
-    pub fn on_holder_heard(&self, holder: ClientId, at: Instant) {
+    pub fn on_holder_contact(&self, holder: ClientId, at: Instant) {
         self.begin_if_new();
         let at = self.time_of(at);
-        self.leadership.lock().on_holder_heard(holder, at);
+        self.leadership.lock().on_holder_contact(holder, at);
     }
 
     /// The clients with lock delegations that lose them, and the next step for each.

@@ -62,11 +62,11 @@ pub async fn run(master: Arc<Master>) {
         };
         if leader.leads_majority() {
             let now_ns = leader.stamp_ns();
-            leader.decide(|leadership, _, _| leadership.expiry.on_served(now_ns));
+            leader.decide(|leadership, _, _| leadership.expiry.on_quorum(now_ns));
         }
         end_expired_leases(leader, term, &mut lapsed).await;
-        let news = leader.decide(|leadership, state, now| leadership.strip_news(now, state));
-        repairs.on_news(&news);
+        let news = leader.decide(|leadership, state, now| leadership.take_store_observations(now, state));
+        repairs.on_store_observations(&news);
         repair::run_round(&mut repairs, leader, term).await;
         conversion::run_round(&mut conversions, news, leader, term).await;
         reported.extend(master.usage.take());

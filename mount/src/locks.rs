@@ -146,7 +146,7 @@ impl Locks {
         }
         drop(changing);
         let permit = interruptible(self.waits.acquire()).await?.expect("it is never closed");
-        let other = interruptible(self.client.in_the_way(holder, target, request.range, waits)).await?;
+        let other = interruptible(self.client.lock_conflict(holder, target, request.range, waits)).await?;
         drop(permit);
         match other {
             Ok(Some(_)) if !waits => Err(Errno::EAGAIN),
@@ -299,7 +299,9 @@ impl Locks {
                 return Ok(conflict);
             }
             let holder = self.holder().await?;
-            match interruptible(self.client.in_the_way(holder, request.target, request.range, false)).await? {
+            match interruptible(self.client.lock_conflict(holder, request.target, request.range, false))
+                .await?
+            {
                 Ok(other) => return Ok(other.map(|range| (range, 0))),
                 Err(e) => self.on_claim_refused(holder, e, true)?,
             }

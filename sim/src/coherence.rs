@@ -47,7 +47,7 @@ impl Plan {
             bounds: CacheBounds {
                 pairs: if is_small { 8 } else { 1000 },
                 directories: if is_small { 3 } else { 100 },
-                hot_drops: 16,
+                hot_invalidations: 16,
                 hot: Span::from_ms(hot_ms),
                 hot_max: Span::from_ms(4 * hot_ms),
                 slow_waits: if tasks.chance(0.2) { 3 } else { usize::MAX },

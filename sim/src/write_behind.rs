@@ -16,7 +16,7 @@ use client_core::Attempts;
 use common::limits::CLIENT_RETRY_MS;
 use common::wire::client_master::{Attr, MasterReply, MasterRequest};
 use common::{Code, FileId, RequestId, Span, Time};
-use master_core::{Asker, Metadata};
+use master_core::{Metadata, Requester};
 use masters::Masters;
 use model::Model;
 use plan::Plan;
@@ -81,16 +81,21 @@ impl World {
     }
 
     /// Sends a request that changes nothing.
-    async fn query(self: &Rc<Self>, by: Asker, request: MasterRequest, limit: Span) -> Option<MasterReply> {
+    async fn query(
+        self: &Rc<Self>,
+        by: Requester,
+        request: MasterRequest,
+        limit: Span,
+    ) -> Option<MasterReply> {
         let deadline = self.tasks.monotonic_now() + limit;
-        self.send_request(by, request, &mut Attempts::of_question(), deadline).await
+        self.send_request(by, request, &mut Attempts::of_query(), deadline).await
     }
 
     /// Sends a request to the masters until it is answered, or may not be sent again. Messages are lost,
     /// late, and repeated. `deadline` is on the clock of `Scheduler::monotonic_now`.
     async fn send_request(
         self: &Rc<Self>,
-        by: Asker,
+        by: Requester,
         request: MasterRequest,
         attempts: &mut Attempts,
         deadline: Time,
@@ -116,7 +121,7 @@ impl World {
         None
     }
 
-    async fn deliver(self: Rc<Self>, by: Asker, request: MasterRequest, sent: Rc<Request>) {
+    async fn deliver(self: Rc<Self>, by: Requester, request: MasterRequest, sent: Rc<Request>) {
         self.transmit().await;
         if self.is_lost(&sent) {
             return;

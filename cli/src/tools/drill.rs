@@ -85,5 +85,5 @@ async fn watch(args: &args::Drill, cluster: &Option<String>, json: bool) -> anyh
         if json { eprint_line(format_args!("{line}")) } else { print_line(format_args!("{line}")) }
     };
     let time = Duration::from_secs(args.seconds.unwrap_or(WATCH_SECONDS_MAX));
-    Watch { config, below: &below, time, tell: &tell }.run().await
+    Watch { config, below: &below, time, on_progress: &tell }.run().await
 }

@@ -268,8 +268,11 @@ impl ChunkIo {
         let failed = |error: NetError| ReadFailure::new(error);
         let conn = self.conn(store, Class::Bulk).await.map_err(failed)?;
         let answer = self.send_to_store(&conn, config, store, msg, vec![], None).await.map_err(failed)?;
-        let answer =
-            conn.answer_patiently(answer, self.timeouts_for(&conn, READ_TIMEOUTS), conn.receive_progress());
+        let answer = conn.answer_with_idle_timeout(
+            answer,
+            self.timeouts_for(&conn, READ_TIMEOUTS),
+            conn.receive_progress(),
+        );
         let (reply, frame) = answer.await.map_err(failed)?;
         match reply {
             ClientChunkReply::Data { pieces } => verified(&pieces, frame.payload, len)

@@ -302,7 +302,7 @@ impl ChunkIo {
             answers.push(sent.map_err(|e| again(e.to_string()))?);
         }
         for answer in answers {
-            match conn.answer_patiently(answer, patience, &passed).await {
+            match conn.answer_with_idle_timeout(answer, patience, &passed).await {
                 Ok((ClientChunkReply::Staged, _)) => {}
                 Ok((ClientChunkReply::Refused(refusal), _))
                     if refusal.code == Code::NotInSession && chain[0] != config.primary =>

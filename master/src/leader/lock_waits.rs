@@ -76,7 +76,7 @@ impl LockQueues {
     /// Enqueues a client, or resumes its earlier place in the queue.
     pub fn wait(self: &Arc<Self>, of: Lockable, wanted: WantedRange) -> QueuePlace {
         let mut state = self.state.lock();
-        state.queues.on_asked(self.now(), of, wanted);
+        state.queues.on_requested(self.now(), of, wanted);
         QueuePlace { locks: self.clone(), of, wanted, returned: state.returned.get(of) }
     }
 

@@ -62,7 +62,7 @@ impl Peers {
         let credentials = &self.introduction.credentials;
         match conn.identity() {
             PeerIdentity::Open => credentials.may_call_plain() && !self.using_tls.lock().contains(&id),
-            _ => !conn.shows_earlier(credentials),
+            _ => !conn.has_stale_certificate(credentials),
         }
     }
 

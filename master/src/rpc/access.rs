@@ -15,7 +15,7 @@ use common::wire::client_master::{MasterChange, MasterReply, MasterRequest, Muta
 use common::{Code, Feature, FileId, PeerIdentity, Principal, PublicKey, Refusal, ServerId};
 use common_net::Authority;
 use master_core::{
-    AccessCommand, Answerer, Asker, AuthorityKey, Command, Description, Limits, Need, Reply, describe,
+    AccessCommand, Answerer, AuthorityKey, Command, Description, Limits, Need, Reply, Requester, describe,
     require,
 };
 use std::time::{Duration, Instant};
@@ -133,16 +133,16 @@ impl Rpc {
             MasterRequest::Cached(request) => match caches::inner(&request) {
                 Ok(inner) => {
                     cache = Some(CacheContext::new(&request));
-                    (request.holder.map_or(Asker::Other, Asker::Holder), inner)
+                    (request.holder.map_or(Requester::Other, Requester::Holder), inner)
                 }
                 Err(code) => return MasterReply::refused(code, "a request within a request"),
             },
             MasterRequest::As { holder, request } => match common::wire::decode::<MasterRequest>(&request) {
-                Ok(request) if request.is_about_names() => (Asker::Holder(holder), request),
+                Ok(request) if request.is_about_names() => (Requester::Holder(holder), request),
                 Ok(_) => return MasterReply::refused(Code::Unexpected, "a request that is not about names"),
                 Err(code) => return MasterReply::refused(code, "a request within a request"),
             },
-            request => (Asker::Other, request),
+            request => (Requester::Other, request),
         };
         let Description { need, answerer, rules, is_event, .. } = describe(&request);
         let authorized = self.authorize(&caller, need).await;
@@ -363,8 +363,9 @@ impl Rpc {
         let began = Instant::now();
         loop {
             self.leader.ensure_linearizable().await?;
-            let lacking =
-                self.leader.decide(|leadership, state, _| leadership.leases.lack_access(state, version));
+            let lacking = self
+                .leader
+                .decide(|leadership, state, _| leadership.leases.stores_lacking_access_list(state, version));
             if lacking.is_empty() {
                 return Ok(MasterReply::Done);
             }

@@ -66,7 +66,8 @@ impl Rpc {
     /// Counts chunks by their live replicas.
     pub(super) async fn health(&self) -> Served {
         let (state, live) = self.master.live_stores().await?;
-        let able = self.leader.decide(|leadership, state, _| leadership.leases.know_strips(state));
+        let able =
+            self.leader.decide(|leadership, state, _| leadership.leases.stores_supporting_strips(state));
         let expected = state.all_stores().map(|(id, _)| id).filter(|id| !state.is_declared_lost(*id));
         Ok(MasterReply::Health(Health {
             replicas: state.replica_counts(|id| live.contains(&id)),

@@ -109,7 +109,7 @@ impl Rpc {
             let invalidated = notify.notified();
             let Some(acked) = self.leader.acknowledged() else { break None };
             let reply = self.leader.decide(|leadership, state, now| {
-                leadership.caches.answer((arrived, now, acked), state, &poll, is_last)
+                leadership.caches.answer(arrived, now, acked, state, &poll, is_last)
             });
             if reply.is_some() {
                 break reply;

@@ -142,8 +142,9 @@ impl Rpc {
         if !self.leader.state().has(Feature::LimitedClients) {
             return Some("not all masters know clients that are limited to a directory: upgrade them".into());
         }
-        let lacking =
-            self.leader.decide(|leadership, state, _| leadership.leases.lack_form(state, CAPABILITY_FORM));
+        let lacking = self.leader.decide(|leadership, state, _| {
+            leadership.leases.stores_lacking_access_format(state, CAPABILITY_FORM)
+        });
         let store = lacking.into_iter().next()?;
         Some(format!(
             "{store} does not know clients that are limited to a directory: upgrade its chunkserver"

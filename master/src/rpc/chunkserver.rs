@@ -18,7 +18,9 @@ use common::wire::strips::{JobFailure, JobReport};
 use common::{
     ChunkHandle, Code, Epoch, Feature, PeerIdentity, Refusal, ServerId, SessionId, Span, StoreId, Time,
 };
-use master_core::leader::{Heartbeat, Judgement, KnownAccess, Leadership, Renewed, ReplicaReport};
+use master_core::leader::{
+    CorruptionReport, Heartbeat, Judgement, KnownAccess, Leadership, Renewed, ReplicaReport,
+};
 use master_core::{Answer, Command, Decision, FailureReport, Metadata, Reply, require};
 use std::time::Instant;
 
@@ -172,7 +174,7 @@ impl Rpc {
                     self.leader.observations.on_different_replicas(handle, epoch);
                 }
                 self.decide(|leadership, state, now| {
-                    leadership.on_job_report((now, state), store, (handle, epoch), report)
+                    leadership.on_job_report(now, state, store, handle, epoch, report)
                 })
                 .await?
             }
@@ -217,7 +219,9 @@ impl Rpc {
         match decision {
             Decision::Answer(reply) => self.with_wait(reply),
             Decision::Propose(command) => self.propose(command, term).await,
-            Decision::Count => unreachable!("the caller decides such requests by what this leader knows"),
+            Decision::NeedsLeader => {
+                unreachable!("the caller decides such requests by what this leader knows")
+            }
         }
     }
 
@@ -285,7 +289,7 @@ impl Rpc {
     async fn on_slow_disk(&self, store: StoreId, session: SessionId, ms: u64) -> Outcome {
         self.leader.ensure_linearizable().await.map_err(not_serving)?;
         let decided = self.leader.decide(|leadership, state, now| {
-            leadership.suspicions.on_slow_disk((now, state), (store, session), Span::from_ms(ms))
+            leadership.suspicions.on_slow_disk(now, state, store, session, Span::from_ms(ms))
         });
         if !decided.map_err(refused)? {
             return Err(refused(Refusal::new(Code::Busy, "too many stores are stalled or down")));
@@ -366,7 +370,8 @@ impl Rpc {
         self.leader.ensure_linearizable().await.map_err(not_serving)?;
         let corrupt = self.leader.observations.corrupt_copies_of(handle);
         let decided = self.leader.decide(|leadership, state, now| {
-            leadership.on_corruption((now, state), (store, handle), epoch, by_itself, &corrupt)
+            let report = CorruptionReport { store, handle, epoch, by_itself };
+            leadership.on_corruption(now, state, report, &corrupt)
         });
         let decision = decided.map_err(refused)?;
         if matches!(decision, Decision::Propose(_)) {

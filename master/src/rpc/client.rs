@@ -16,7 +16,7 @@ use common::{ChunkHandle, Code, Epoch, Feature, PeerIdentity, Refusal, RequestId
 use master_core::leader::Leadership;
 use master_core::leader::WantedRange;
 use master_core::{
-    Answerer, Asker, Command, Decision, Description, Limits, Metadata, Reply, describe_mutation,
+    Answerer, Command, Decision, Description, Limits, Metadata, Reply, Requester, describe_mutation,
     largest_entries, paths_of_directories, require,
 };
 use std::sync::atomic::Ordering;
@@ -38,7 +38,7 @@ pub(super) struct Caller<'a> {
     /// Set if the client is limited to a directory.
     pub limits: Option<Limits>,
     /// Identifies the directory delegations that are the client's own, which a lookup need not recall.
-    pub asker: Asker,
+    pub asker: Requester,
     /// Set for a mount that caches names.
     pub cache: Option<&'a mut CacheContext>,
 }
@@ -305,7 +305,7 @@ impl Rpc {
         let command = match decided? {
             Decision::Propose(command) => command,
             Decision::Answer(reply) => return Ok(for_client(reply)),
-            Decision::Count => unreachable!("this leader has just decided it"),
+            Decision::NeedsLeader => unreachable!("this leader has just decided it"),
         };
         tracing::debug!(%handle, %epoch, "a client cannot reach a primary, which is silent here too");
         match self.leader.propose(command, term).await? {

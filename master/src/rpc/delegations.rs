@@ -9,7 +9,7 @@ use common::limits::LOCK_WAIT_MS;
 use common::wire::client_master::{MasterReply, MasterRequest, Mutation};
 use common::wire::delegation::DelegationRequest;
 use common::{ClientId, Code, RequestId};
-use master_core::{Asker, Command, DelegationConflict, Metadata, Reply, describe, describe_mutation};
+use master_core::{Command, DelegationConflict, Metadata, Reply, Requester, describe, describe_mutation};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -64,7 +64,7 @@ impl Rpc {
         command: impl Fn(Mutation) -> Command,
     ) -> Result<Reply, NotServing> {
         let until = Instant::now() + RETURN_WAIT;
-        let asker = Asker::Client(request.client);
+        let asker = Requester::Client(request.client);
         let need = describe_mutation(&mutation).need;
         loop {
             let conflict = {

@@ -7,7 +7,7 @@ use common::wire::access::AccessReply;
 use common::wire::client_master::{MasterChange, MasterReply, MasterRequest};
 use common::wire::health::events::{EventQuery, Note};
 use common::{Code, PeerIdentity, Principal, Refusal};
-use master_core::events::{Deed, Viewer};
+use master_core::events::{AuditedAction, Viewer};
 use master_core::{Command, Limits, Need, NewEvent, describe};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -79,7 +79,7 @@ impl Rpc {
         caller: &PeerConn,
         request: &MasterRequest,
     ) -> Option<PendingEvent> {
-        let deed = Deed::of(&self.leader.state(), request)?;
+        let deed = AuditedAction::of(&self.leader.state(), request)?;
         let ends_leadership = match request {
             MasterRequest::TransferLeader { id }
             | MasterRequest::ChangeMasters { change: MasterChange::Lead { id }, .. } => *id != self.master.id,
@@ -132,8 +132,9 @@ impl Rpc {
             && !request.is_some_and(is_tried)
             && self.refusals.admit(&caller.peer.identity, Instant::now())
         {
-            let deed = request.and_then(|request| Deed::of(&self.leader.state(), request));
-            self.master.record_in_background(self.with_actor(caller, Deed::refused(deed.as_ref(), why)));
+            let deed = request.and_then(|request| AuditedAction::of(&self.leader.state(), request));
+            self.master
+                .record_in_background(self.with_actor(caller, AuditedAction::refused(deed.as_ref(), why)));
         }
     }
 

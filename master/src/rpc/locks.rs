@@ -54,7 +54,7 @@ impl Rpc {
         let locks = &self.leader.locks;
         match change.filter(|_| !matches!(reply, MasterReply::Refused { .. })) {
             None => {}
-            Some(LockChange::Begins(holder)) => self.leader.on_holder_heard(holder, Instant::now()),
+            Some(LockChange::Begins(holder)) => self.leader.on_holder_contact(holder, Instant::now()),
             Some(LockChange::Claims(holder, of, range)) => locks.claimed(of, holder, range),
             Some(LockChange::Releases(of)) => locks.changed(of),
             Some(LockChange::Ends(holder, of)) => locks.ended(holder, &of),
@@ -106,7 +106,7 @@ impl Rpc {
     pub(super) async fn recalls(&self, holder: ClientId) -> Served {
         let received = Instant::now();
         self.query(|state| state.locks().require_holder(holder)).await?;
-        self.leader.on_holder_heard(holder, received);
+        self.leader.on_holder_contact(holder, received);
         Ok(MasterReply::Recalls(self.leader.locks.recalls(holder, WAIT).await))
     }
 }

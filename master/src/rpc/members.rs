@@ -186,7 +186,7 @@ impl Rpc {
         let who = Principal::Master(id);
         // A master with a certificate can be outside the group: it has only joined, or an earlier leader has changed
         // the group and not answered, and the client repeats its request.
-        let was_admitted = self.leader.state().was_given(who);
+        let was_admitted = self.leader.state().was_assigned(who);
         if !was_admitted || members(&self.leader.raft).contains_key(&id) {
             self.leave_group(id, force).await?;
         }

@@ -2,11 +2,11 @@
 //! decides.
 
 use crate::leader::{Leader, wall_ns};
-use master_core::leader::{Conversions, StripNews};
+use master_core::leader::{Conversions, StoreObservations};
 
 /// Runs one round of conversions. Stops early if a proposal fails.
-pub async fn run_round(conversions: &mut Conversions, news: StripNews, leader: &Leader, term: u64) {
-    conversions.on_news(leader.now(), &leader.state(), news);
+pub async fn run_round(conversions: &mut Conversions, news: StoreObservations, leader: &Leader, term: u64) {
+    conversions.on_store_observations(leader.now(), &leader.state(), news);
     let late = conversions.end_late_jobs(leader.now(), &leader.state());
     for command in late {
         if leader.propose(command, Some(term)).await.is_err() {

@@ -26,7 +26,7 @@ pub async fn raise(master: Arc<Master>) {
         let requests =
             others.map(|(id, addr, votes)| async { (*id, *votes, max_version_of(&master, addr).await) });
         // `None` if a voting master does not answer: it may be down for an upgrade.
-        let (least, of) = rules_of_all((master.id, master.rules), &join_all(requests).await);
+        let (least, of) = rules_of_all(master.id, master.rules, &join_all(requests).await);
         let number = least.unwrap_or(0).min(master.rules);
         if number > hold {
             // Without a majority nothing is decided, and the next round tries again.

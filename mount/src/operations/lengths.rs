@@ -5,7 +5,7 @@ use crate::kernel::Outcome;
 use crate::kernel::attr::KernelAttr;
 use crate::operations::Mount;
 use crate::view::file_views::measured;
-use client::file_view::{Action, Age, FileView, Showing, ShowingNeed, Version};
+use client::file_view::{Action, Age, FileView, Invalidation, KernelRefresh, Version};
 use client::{ExactStat, boot_time};
 use common::{FileId, Time};
 use futures::future::join_all;
@@ -37,10 +37,11 @@ impl Mount {
     /// Brings the kernel's cached length of a file up to date, before it gets these attributes.
     pub(super) async fn refresh_length(&self, stat: &KernelAttr, wants_length: impl Future<Output = bool>) {
         let (file, found) = (stat.attr.file, measured(&stat.attr, stat.age));
-        let need = self.view.inodes().view(file, |view| view.needs_showing(&found));
-        if need == Some(ShowingNeed::Yes) || need == Some(ShowingNeed::IfLengthIsWanted) && wants_length.await
+        let need = self.view.inodes().view(file, |view| view.needs_refresh(&found));
+        if need == Some(Invalidation::Needed)
+            || need == Some(Invalidation::IfLengthIsWanted) && wants_length.await
         {
-            self.refresh(file, Showing::of_length(), false).await;
+            self.refresh(file, KernelRefresh::of_length(), false).await;
         }
     }
 
@@ -49,22 +50,22 @@ impl Mount {
     pub(super) async fn refresh_version(&self, seen: &ExactStat, requested_at: Time, adds_writer: bool) {
         let version =
             seen.version().map(|times| Version { times, length: seen.attr.length, serial: seen.serial });
-        let showing = Showing::of_version(measured(&seen.attr, Age::Fresh(requested_at)), version);
-        self.refresh(seen.attr.file, showing, adds_writer).await;
+        let refresh = KernelRefresh::of_version(measured(&seen.attr, Age::Fresh(requested_at)), version);
+        self.refresh(seen.attr.file, refresh, adds_writer).await;
     }
 
-    async fn refresh(&self, file: FileId, mut showing: Showing, adds_writer: bool) {
+    async fn refresh(&self, file: FileId, mut refresh: KernelRefresh, adds_writer: bool) {
         let Some(lock) = self.view.inodes().refresh_lock(file) else { return };
         let _guard = lock.lock().await;
         let mut byte = 0;
         while let Some(action) =
-            self.view.inodes().view(file, |view| view.advance(boot_time(), &mut showing)).flatten()
+            self.view.inodes().view(file, |view| view.advance(boot_time(), &mut refresh)).flatten()
         {
             match action {
                 Action::DropPages => self.view.invalidate_pages(file, 0, 0).await,
                 Action::ReadByte(offset) => match self.byte_at(file, offset).await {
                     Some(found) => byte = found,
-                    None => showing.lacks_byte(),
+                    None => refresh.lacks_byte(),
                 },
                 Action::StoreByte(offset) => self.view.store_byte(file, offset, byte).await,
                 Action::DropAttributes => self.view.invalidate_open_attr(file),

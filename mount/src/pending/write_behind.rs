@@ -106,7 +106,7 @@ impl Pending {
         let left = duration(until.since(now));
         let mut ttls = Ttls::default();
         if let Some((directory, name)) = place.filter(|(directory, _)| core.holds(*directory, now)) {
-            self.client.tell_kernel(directory, Some(name), inode, until);
+            self.client.record_kernel_entry(directory, Some(name), inode, until);
             ttls.name = left;
         } else if place.is_some() {
             // The parent of a delegated directory need not be delegated. Then the name cache determines the
@@ -114,7 +114,7 @@ impl Pending {
             ttls.name = duration(self.client.kernel_times(place, Some(inode), 0).name);
         }
         if let Some(home) = core.home(inode, now) {
-            self.client.tell_kernel(home, None, inode, until);
+            self.client.record_kernel_entry(home, None, inode, until);
             ttls.attr = left;
         }
         ttls

@@ -6,7 +6,7 @@ use crate::kernel::attr::duration;
 use crate::kernel::connection::InitOffer;
 use crate::kernel::isolation::Isolation;
 use crate::view::KernelView;
-use client::{Attr, KernelDrop, boot_time};
+use client::{Attr, KernelInvalidation, boot_time};
 use common::limits::CACHE_MS;
 use common::{FileId, Span, Time};
 use fuser::{INodeNo, Notifier};
@@ -107,8 +107,8 @@ impl KernelView {
     }
 
     /// Carries out an invalidation that the client has received.
-    pub(super) async fn invalidate(self: Arc<Self>, drop: KernelDrop) {
-        let KernelDrop { names, inodes, expired, expire_from, until, .. } = drop;
+    pub(super) async fn invalidate(self: Arc<Self>, drop: KernelInvalidation) {
+        let KernelInvalidation { names, inodes, expired, expire_from, until, .. } = drop;
         let left = duration(until.since(boot_time())).max(LOCK_WAIT_MIN);
         let view = self.clone();
         // This can block: the kernel may first write back pages of an inode that it evicts, and this mount

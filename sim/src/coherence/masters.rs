@@ -4,13 +4,13 @@
 use super::World;
 use crate::write_behind::scheduler::TaskId;
 use client_core::RequestCounter;
-use client_core::names::Known;
+use client_core::names::CachedInode;
 use common::limits::{DRIFT_PERCENT, ELECTION_MS_MAX, RAFT_HEARTBEAT_MS};
 use common::wire::cache::{CACHE_POLL_MS, CacheLease, CacheReply, CacheRequest, ChangeSeen, MayCache};
 use common::wire::client_master::{MasterReply, MasterRequest, Mutation};
 use common::{Mutant, RequestId, Span, Time};
 use master_core::leader::{Author, CacheBounds, CacheLeases};
-use master_core::{Asker, Command, LogCommand, Metadata, Reply};
+use master_core::{Command, LogCommand, Metadata, Reply, Requester};
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -85,7 +85,7 @@ pub struct ChangeReply {
 
 /// The reply to a lookup: the inode if it exists, and the masters' time of the read.
 pub struct LookupResult {
-    pub known: Option<Known>,
+    pub known: Option<CachedInode>,
     pub read_ns: u64,
     pub may: MayCache,
 }
@@ -110,7 +110,7 @@ impl World {
         path: Vec<u8>,
     ) -> Option<LookupResult> {
         let request = MasterRequest::Lookup { path: path.clone() };
-        while self.masters.borrow().state.delegation_conflict(Asker::Other, &request).is_some() {
+        while self.masters.borrow().state.delegation_conflict(Requester::Other, &request).is_some() {
             self.tasks.sleep_ms(2).await;
         }
         let now = self.tasks.now();
@@ -123,7 +123,7 @@ impl World {
             let (path, inode) = (String::from_utf8_lossy(&path), attr.as_ref().map(|attr| attr.file));
             format!("masters: {path} is {inode:?}, {may:?} under {:?}", lease.map(|lease| lease.number))
         });
-        let known = attr.map(|attr| Known { attr, chunk: None, lacks_xattrs: false, read_ns });
+        let known = attr.map(|attr| CachedInode { attr, chunk: None, lacks_xattrs: false, read_ns });
         Some(LookupResult { known, read_ns, may })
     }
 
@@ -150,8 +150,14 @@ impl World {
                 if masters.serving_term(now)? != term {
                     return None;
                 }
-                let times = (arrived, now, masters.acked(now));
-                let reply = masters.caches.answer(times, &masters.state, &poll, now >= until);
+                let reply = masters.caches.answer(
+                    arrived,
+                    now,
+                    masters.acked(now),
+                    &masters.state,
+                    &poll,
+                    now >= until,
+                );
                 if reply.is_some() {
                     return reply;
                 }

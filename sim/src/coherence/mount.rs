@@ -5,7 +5,9 @@ use super::kernel::Kernel;
 use super::masters::LookupResult;
 use crate::write_behind::scheduler::Process;
 use client_core::RequestCounter;
-use client_core::names::{KernelDrop, KernelTimes, Known, Leads, NameIn, Names};
+use client_core::names::{
+    CachedInode, ChangeOutcome, KernelInvalidation, KernelTimes, LookupReply, NameIn, NameLookup, Names,
+};
 use common::wire::cache::CacheReply;
 use common::wire::client_master::{Attr, MasterReply, Mutation};
 use common::wire::path::{entry_path, inode_path};
@@ -102,12 +104,12 @@ impl Mount {
     }
 
     /// Delivers a reply to the kernel. Returns the cache timeouts, which are zero if the delivery was late.
-    async fn deliver(&self, place: Option<&NameIn>, known: Option<&Known>) -> KernelTimes {
+    async fn deliver(&self, place: Option<&NameIn>, known: Option<&CachedInode>) -> KernelTimes {
         self.pause().await;
         let now = self.now();
         let place = place.map(|(directory, name)| (*directory, &name[..]));
         let (inode, read_ns) = (known.map(|known| known.attr.file), known.map_or(0, |known| known.read_ns));
-        let times = self.names.borrow_mut().tell(now, place, inode, read_ns);
+        let times = self.names.borrow_mut().on_kernel_reply(now, place, inode, read_ns);
         self.pause().await;
         if self.now().since(now) > DELIVERY_LIMIT { KernelTimes::default() } else { times }
     }
@@ -115,13 +117,13 @@ impl Mount {
     // --- requests of the kernel ------------------------------------------------------------------
 
     /// Looks up a name in the mount's cache. `None` is a miss, and `Some(None)` a negative entry.
-    fn cached(&self, place: &NameIn) -> Option<Option<Known>> {
+    fn cached(&self, place: &NameIn) -> Option<Option<CachedInode>> {
         let (directory, name) = place;
         let (names, now) = (&mut *self.names.borrow_mut(), self.now());
         match names.look_up(now, *directory, name) {
-            Leads::To(inode) => names.attr(now, inode).cloned().map(Some),
-            Leads::Nowhere => Some(None),
-            Leads::Unknown => None,
+            NameLookup::Found(inode) => names.attr(now, inode).cloned().map(Some),
+            NameLookup::Absent => Some(None),
+            NameLookup::Unknown => None,
         }
     }
 
@@ -142,24 +144,24 @@ impl Mount {
     }
 
     /// Lists a directory, if the cache has all of it.
-    pub async fn list(self: &Rc<Self>, directory: FileId) -> Option<Vec<(Vec<u8>, Known)>> {
+    pub async fn list(self: &Rc<Self>, directory: FileId) -> Option<Vec<(Vec<u8>, CachedInode)>> {
         let mount = self.clone();
         let listed = async move { mount.names.borrow_mut().list(mount.now(), directory, b"", usize::MAX) };
         self.serve(listed).await.map(|(entries, _)| entries)
     }
 
     /// Looks up a name or inode at the masters, retrying until they reply.
-    async fn fetch(&self, directory: FileId, name: Option<&[u8]>) -> Option<Known> {
+    async fn fetch(&self, directory: FileId, name: Option<&[u8]>) -> Option<CachedInode> {
         let path = name.map_or_else(|| inode_path(directory), |name| entry_path(directory, name));
         loop {
-            let asked = self.names.borrow_mut().ask(self.now());
+            let asked = self.names.borrow_mut().begin_lookup(self.now());
             let reply = self
                 .world
                 .send_request(ATTEMPT_TIMEOUT, |world| world.serve_lookup(asked.lease, path.clone()))
                 .await;
             if let Some(LookupResult { known, read_ns, may }) = reply {
-                let answer = (known.clone(), read_ns);
-                self.names.borrow_mut().on_answer(self.now(), &asked, (directory, name), answer, &may);
+                let answer = LookupReply { inode: known.clone(), read_ns, may };
+                self.names.borrow_mut().on_lookup_reply(self.now(), &asked, directory, name, answer);
                 return known;
             }
             self.world.tasks.sleep_ms(20).await;
@@ -197,7 +199,7 @@ impl Mount {
         let answer = self.serve(async move {
             let own = mount.names.borrow_mut().begin_change(mount.now(), names, inodes);
             let author =
-                Author { mount: mount.names.borrow().mount(), lease: own.asked.lease, number: own.number };
+                Author { mount: mount.names.borrow().mount(), lease: own.pending.lease, number: own.number };
             let limit = mount.world.tasks.now() + CHANGE_LIMIT;
             let mut changed = None;
             while changed.is_none() && mount.world.tasks.now() < limit {
@@ -210,7 +212,7 @@ impl Mount {
             }
             mount.requests.borrow_mut().end(request);
             let reply = changed.as_ref().map(|changed| changed.reply.clone());
-            let seen = changed.map(|changed| (changed.seen, changed.read_ns));
+            let seen = changed.map(|changed| ChangeOutcome { seen: changed.seen, read_ns: changed.read_ns });
             let drop = mount.names.borrow_mut().end_change(mount.now(), own, seen);
             for (inode, _) in &drop.inodes {
                 mount.kernel.invalidate_attr(&mount.world, *inode);
@@ -228,7 +230,7 @@ impl Mount {
                     _ => Some((reply, KernelTimes::default())),
                 },
                 DentryUpdate::Moves(from, to) if !is_refused => {
-                    let is_dropped = mount.names.borrow_mut().moved(mount.now(), &from, &to);
+                    let is_dropped = mount.names.borrow_mut().on_renamed(mount.now(), &from, &to);
                     let name = if is_dropped { 0 } else { 1 };
                     Some((reply, KernelTimes { name: Span(name), attr: Span::default() }))
                 }
@@ -287,7 +289,7 @@ impl Mount {
         true
     }
 
-    async fn invalidate(self: Rc<Self>, drop: KernelDrop) {
+    async fn invalidate(self: Rc<Self>, drop: KernelInvalidation) {
         let (began, until) = (self.world.tasks.now(), self.global_time(drop.until));
         if !self.world.plan.is_fault_free && self.world.tasks.chance(0.002) {
             // The invalidating thread hangs, while the mount keeps polling.
@@ -313,7 +315,7 @@ impl Mount {
                 self.world.tasks.sleep(Span(100_000)).await;
             }
         }
-        self.names.borrow_mut().dropped(&drop);
+        self.names.borrow_mut().on_invalidated(&drop);
         if self.world.tasks.now() > began {
             // The pending poll was sent too early to acknowledge this invalidation, so send another.
             self.poll().await;

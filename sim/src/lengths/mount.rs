@@ -3,7 +3,7 @@
 use super::kernel::PAGE;
 use super::{APPENDED, World};
 use client_core::file_view::{
-    Action, Age, Answer, FileView, Measured, Overtaken, RECENT, Rights, Showing, ShowingNeed, Version,
+    Action, Age, Answer, FileView, Invalidation, KernelRefresh, Measured, Overtaken, RECENT, Rights, Version,
     WritePath,
 };
 use common::{Serial, Span, Time};
@@ -73,12 +73,12 @@ impl World {
     }
 
     /// Refreshes the kernel's cache of the file. No other refresh can begin before the caller's next `await`.
-    async fn refresh_kernel(&self, mut showing: Showing) {
+    async fn refresh_kernel(&self, mut refresh: KernelRefresh) {
         self.wait_until(|| !self.mount.is_refreshing.get()).await;
         self.mount.is_refreshing.set(true);
         let mut byte = 0;
         loop {
-            let Some(action) = self.view().advance(self.now(), &mut showing) else { break };
+            let Some(action) = self.view().advance(self.now(), &mut refresh) else { break };
             self.delay().await;
             match action {
                 Action::DropPages => self.notify(0).await,
@@ -106,7 +106,7 @@ impl World {
             (found, version) = self.measure().await;
         }
         self.view().add_handle();
-        self.refresh_kernel(Showing::of_version(found, version)).await;
+        self.refresh_kernel(KernelRefresh::of_version(found, version)).await;
         if writes {
             self.view().add_writer();
         }
@@ -119,8 +119,8 @@ impl World {
         while !self.view().learn(self.now(), began, &found) {
             found = self.measure().await.0;
         }
-        if self.view().needs_showing(&found) != ShowingNeed::No {
-            self.refresh_kernel(Showing::of_length()).await;
+        if self.view().needs_refresh(&found) != Invalidation::NotNeeded {
+            self.refresh_kernel(KernelRefresh::of_length()).await;
         }
         self.view().answer(self.now(), &found)
     }

@@ -3,7 +3,7 @@
 use super::{AckedWrite, World};
 use bytes::Bytes;
 use chunkserver_core::io::Input;
-use client_core::{RetryAction, next_after};
+use client_core::{RetryAction, retry_action};
 use common::limits::{MIN_REPLICAS, PIECE_BYTES_MAX};
 use common::wire::client_chunk::{ClientChunk, ClientChunkReply};
 use common::{ChunkHandle, Code, Span, StoreId};
@@ -54,7 +54,7 @@ impl World {
                 self.next();
             }
             match self.checker_reply.take() {
-                Some(Err(code)) if matches!(next_after(code), RetryAction::Refresh | RetryAction::Wait) => {
+                Some(Err(code)) if matches!(retry_action(code), RetryAction::Refresh | RetryAction::Wait) => {
                     refused = Some(code);
                     // Like a client that wants to write, this makes a restarted primary take over its chunk.
                     let primary = self.config(handle).primary;

@@ -60,7 +60,7 @@ impl World {
     /// Releases locks and lets new workers begin, as the leader decides.
     pub(super) fn confirm_fences(&mut self) {
         let (state, leader) = (&self.masters.state, &mut self.masters.leader);
-        state.locks().holders().for_each(|holder| leader.on_holder_heard(holder, self.now));
+        state.locks().holders().for_each(|holder| leader.on_holder_contact(holder, self.now));
         let is_enforced = |last: &mut ClientId| {
             state
                 .locks()

@@ -109,7 +109,7 @@ impl World {
         let reports = !self.has_damage() && !self.plan.options.positions_unreported;
         let Some(position) = self.log_position(n).filter(|_| reports) else { return };
         let (server, state) = (&mut self.servers[n], &mut self.masters.state);
-        if let Some(request) = server.recorded.report((server.id, session), position)
+        if let Some(request) = server.recorded.report(server.id, session, position)
             && let Ok(Decision::Propose(command)) = state.decide(&request)
             && let Reply::Store(reply) =
                 state.apply(&LogCommand { stamp_ns: 0, wall_ns: 0, salt: 0, command })

@@ -13,7 +13,8 @@ use common::wire::chunk_master::{ReplicaRemoval, StoreHeartbeat, StoreReply, Sto
 use common::wire::client_master::{MasterReply, Mutation};
 use common::{ChunkHandle, ClientId, Code, Epoch, Refusal, RequestId, SessionId, Span, StoreId, Time};
 use master_core::leader::{
-    Conversions, Heartbeat, Judgement, Leadership, NextRepair, Renewed, RepairTimes, Repairs, ReplicaReport,
+    Conversions, CorruptionReport, Heartbeat, Judgement, Leadership, NextRepair, Renewed, RepairTimes,
+    Repairs, ReplicaReport,
 };
 use master_core::{Answer, Command, Decision, FailureReport, LogCommand, Metadata, Reply};
 use rand::RngExt;
@@ -146,7 +147,7 @@ impl World {
         };
         assert_eq!(store, id);
         let Masters { state, leader, .. } = &mut self.masters;
-        leader.leases.on_heard(state, id, session, self.now);
+        leader.leases.on_store_contact(state, id, session, self.now);
         if leader.suspicions.on_registered(self.now, state, id) {
             self.apply(Command::Suspect { store: id, suspected: true });
         }
@@ -201,7 +202,10 @@ impl World {
             return self.schedule_soon(Event::LeaseExpired { store: n, incarnation, session });
         };
         self.finish_snapshots();
-        self.answer_heartbeat(n, HeartbeatAnswer { session, sent, renewal, truncated, heard, jobs, fences });
+        self.answer_heartbeat(
+            n,
+            HeartbeatAnswer { session, sent, renewal, truncated, truncation_cursor: heard, jobs, fences },
+        );
     }
 
     // --- requests of stores ----------------------------------------------------------------
@@ -246,13 +250,13 @@ impl World {
         let Masters { state, leader, .. } = &mut self.masters;
         let decision = match ask.request(store, session) {
             StoreRequest::Job { store, handle, epoch, report } => {
-                leader.on_job_report((self.now, state), store, (handle, epoch), report)
+                leader.on_job_report(self.now, state, store, handle, epoch, report)
             }
             StoreRequest::Uncode { store, handle, epoch } => leader.on_uncode(state, store, handle, epoch),
             request => state.decide(&request),
         };
         match decision {
-            Ok(Decision::Count) => match ask.kind {
+            Ok(Decision::NeedsLeader) => match ask.kind {
                 QueryKind::Corrupt { epoch } | QueryKind::ReplicaMissing { epoch } => {
                     self.on_corruption(ask.handle, store, epoch)
                 }
@@ -291,7 +295,7 @@ impl World {
         match decision {
             Ok(Decision::Answer(reply)) => reply,
             Ok(Decision::Propose(command)) => self.apply_for_store(command),
-            Ok(Decision::Count) => unreachable!("the leader has decided it"),
+            Ok(Decision::NeedsLeader) => unreachable!("the leader has decided it"),
             Err(refusal) => StoreReply::Refused { refusal, leader: None },
         }
     }
@@ -311,8 +315,8 @@ impl World {
     /// store may have received it since.
     fn on_missing_strip(&mut self, strip: ChunkHandle, store: StoreId) -> StoreReply {
         let Masters { state, leader, .. } = &mut self.masters;
-        let decision =
-            leader.on_corruption((self.now, state), (store, strip), Epoch(0), true, &Default::default());
+        let report = CorruptionReport { store, handle: strip, epoch: Epoch(0), by_itself: true };
+        let decision = leader.on_corruption(self.now, state, report, &Default::default());
         let is_used = matches!(decision, Ok(Decision::Propose(_)));
         let node = self.servers[self.index(store)].node.as_ref();
         let lacks_it = node.is_some_and(|node| node.blocks_of(strip).is_empty());
@@ -330,7 +334,8 @@ impl World {
         let Masters { state, leader, corrupt, .. } = &mut self.masters;
         corrupt.on_report(self.now, handle, store);
         let corrupt = corrupt.of(self.now, handle);
-        let decision = leader.on_corruption((self.now, state), (store, handle), epoch, true, &corrupt);
+        let report = CorruptionReport { store, handle, epoch, by_itself: true };
+        let decision = leader.on_corruption(self.now, state, report, &corrupt);
         match self.carry_out(decision) {
             // The chunk is being moved away from the store, which keeps its replica until that is done.
             StoreReply::Done => {
@@ -405,7 +410,7 @@ impl World {
             },
             search_every: Span(0),
             again: REPAIR_AGAIN,
-            again_busy: REPAIR_AGAIN,
+            retry_when_busy: REPAIR_AGAIN,
             ..RepairTimes::default()
         };
         repairs.find(self.now, self.now.0, state);

@@ -36,7 +36,7 @@ const LIMITS: ConversionLimits = ConversionLimits {
     // Simulated writers do not report chunk lengths to the masters.
     bytes_min: 0,
     search_every: Span::from_ms(20),
-    again_min: Span::from_ms(200),
+    backoff_min: Span::from_ms(200),
     attempt: Span::from_ms(10_000),
 };
 
@@ -59,10 +59,10 @@ impl World {
     pub(super) fn convert(&mut self) {
         let (now, goes_on) = (self.now, self.ms() < self.plan.options.span_ms + CONVERTED_FOR_MS);
         let Masters { state, leader, repairs, conversions, .. } = &mut self.masters;
-        let news = leader.strip_news(now, state);
-        repairs.on_news(&news);
+        let news = leader.take_store_observations(now, state);
+        repairs.on_store_observations(&news);
         conversions.limits = LIMITS;
-        conversions.on_news(now, state, news);
+        conversions.on_store_observations(now, state, news);
         for command in conversions.end_late_jobs(now, state) {
             self.apply(command);
         }

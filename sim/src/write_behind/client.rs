@@ -5,7 +5,7 @@ use super::World;
 use client_core::{Attempts, RequestCounter};
 use common::wire::client_master::{MasterReply, MasterRequest, Mutation};
 use common::{ClientId, Code, RequestId, Span};
-use master_core::Asker;
+use master_core::Requester;
 use std::cell::RefCell;
 use std::rc::Rc;
 
@@ -47,15 +47,15 @@ impl Client {
             let request = self.begin(change);
             let lowest = self.requests.borrow().ticket(request).lowest;
             let asked = MasterRequest::Mutate { request, lowest, mutation: mutation.clone() };
-            let reply = world.send_request(Asker::Other, asked, &mut attempts, deadline).await;
+            let reply = world.send_request(Requester::Other, asked, &mut attempts, deadline).await;
             self.requests.borrow_mut().end(request);
             match reply {
                 Some(MasterReply::Refused { code: Code::Forgotten, .. }) => {
                     let new = ClientId(world.tasks.number().into());
-                    self.requests.borrow_mut().begin_anew(request.client, new);
+                    self.requests.borrow_mut().change_client_id(request.client, new);
                 }
                 Some(reply) => return Ok(reply),
-                None if attempts.are_over(world.tasks.now()) => return Err(NoReply::RetryWindowOver),
+                None if attempts.have_expired(world.tasks.now()) => return Err(NoReply::RetryWindowOver),
                 None => return Err(NoReply::TimedOut),
             }
         }

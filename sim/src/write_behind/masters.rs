@@ -11,7 +11,7 @@ use common::wire::path::{Route, inode_path};
 use common::{ChunkHandle, ClientId, Code, FileId, RequestId, Span, StoreId, Time};
 use master_core::leader::{DelegationLeases, Poll};
 use master_core::recovery::Survey;
-use master_core::{Asker, Command, DelegationConflict, ExpiredBefore, LogCommand, Metadata, Reply};
+use master_core::{Command, DelegationConflict, ExpiredBefore, LogCommand, Metadata, Reply, Requester};
 use std::collections::BTreeMap;
 
 const STORES: usize = 3;
@@ -144,7 +144,7 @@ impl World {
         (self.tasks.now() >= masters.away_until).then_some(masters.term)
     }
 
-    pub async fn serve(&self, by: Asker, request: MasterRequest) -> MasterReply {
+    pub async fn serve(&self, by: Requester, request: MasterRequest) -> MasterReply {
         let Some(term) = self.term() else { return unavailable("no leader") };
         match request {
             MasterRequest::Mutate { request, lowest, mutation } => {
@@ -155,7 +155,7 @@ impl World {
         }
     }
 
-    async fn read(&self, term: u64, by: Asker, request: MasterRequest) -> MasterReply {
+    async fn read(&self, term: u64, by: Requester, request: MasterRequest) -> MasterReply {
         let until = self.tasks.now() + RETURN_WAIT;
         loop {
             if self.term() != Some(term) {
@@ -179,7 +179,7 @@ impl World {
         loop {
             let conflict = {
                 let state = &self.masters.borrow().state;
-                let by = Asker::Client(request.client);
+                let by = Requester::Client(request.client);
                 state.mutation_conflict(by, &mutation).filter(|_| !state.is_answered(request))
             };
             if let Some(conflict) = conflict {
@@ -382,12 +382,12 @@ impl World {
     // --- checks ------------------------------------------------------------------------------------
 
     /// Whether the masters lack changes of this client.
-    fn lacks_changes(&self, by: Asker) -> bool {
-        let Asker::Holder(holder) = by else { return false };
+    fn lacks_changes(&self, by: Requester) -> bool {
+        let Requester::Holder(holder) = by else { return false };
         self.model.borrow().last_change_of(holder) > self.progress(holder, |known| known.changes)
     }
 
-    fn check_answer(&self, by: Asker, request: &MasterRequest, reply: &MasterReply) {
+    fn check_answer(&self, by: Requester, request: &MasterRequest, reply: &MasterReply) {
         if self.lacks_changes(by) {
             return;
         }
@@ -443,7 +443,7 @@ impl World {
 
     /// Checks that the masters have all changes within a tree before they remove it or take a snapshot of it.
     fn check_tree(&self, request: RequestId, mutation: &Mutation) {
-        let (model, by) = (self.model.borrow(), Asker::Client(request.client));
+        let (model, by) = (self.model.borrow(), Requester::Client(request.client));
         let root = match mutation {
             Mutation::Unlink { path, recursive: true, .. } => model.look_up(&place(path)),
             Mutation::Snapshot { path, .. } => Some(Route::of(path).expect("a valid path").from),

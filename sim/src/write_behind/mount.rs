@@ -9,7 +9,7 @@ use client_core::write_behind::{
 use common::wire::client_master::{MasterReply, MasterRequest, Mutation};
 use common::wire::path::inode_path;
 use common::{ClientId, Code, FileId, Span, Time};
-use master_core::Asker;
+use master_core::Requester;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
@@ -112,7 +112,7 @@ impl Mount {
 
     /// A request about names to the masters. Only for programs, which wait for the answer.
     pub async fn send_request(&self, request: MasterRequest) -> Outcome<MasterReply> {
-        match self.world.query(Asker::Holder(self.holder.get()), request, self.limit()).await {
+        match self.world.query(Requester::Holder(self.holder.get()), request, self.limit()).await {
             Some(MasterReply::Refused { code, .. }) => Err(OpError::Refused(code)),
             Some(reply) => Ok(reply),
             None => panic!("the masters do not answer a program"),
@@ -180,7 +180,7 @@ impl Mount {
         while !self.is_lost.get() {
             let sent = self.now();
             let asked = MasterRequest::DelegationRecalls { holder: self.holder.get() };
-            match self.world.query(Asker::Other, asked, Span::from_ms(5000)).await {
+            match self.world.query(Requester::Other, asked, Span::from_ms(5000)).await {
                 Some(MasterReply::Delegation(DelegationReply::Recalls(recalls))) => {
                     let (core, now) = (&mut *self.core.borrow_mut(), self.now());
                     core.renewed(sent);

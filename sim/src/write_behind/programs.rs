@@ -9,7 +9,7 @@ use common::wire::client_master::{ExpectedKind, MasterReply, MasterRequest, Muta
 use common::wire::delegation::{DELEGATION_SILENT_MS, Place};
 use common::wire::path::{entry_path, inode_path};
 use common::{FileId, Span, Time};
-use master_core::Asker;
+use master_core::Requester;
 use std::cell::Cell;
 use std::rc::Rc;
 
@@ -62,7 +62,7 @@ impl PlainClient {
     }
 
     async fn look(&self, request: MasterRequest) {
-        let reply = self.world.query(Asker::Other, request.clone(), self.limit()).await;
+        let reply = self.world.query(Requester::Other, request.clone(), self.limit()).await;
         assert!(reply.is_some(), "the masters do not answer {request:?}");
     }
 

@@ -7,7 +7,7 @@ use common::wire::client_master::{ExpectedKind, MasterReply, Mutation, Owner, Po
 use common::wire::space::ColdPolicy;
 use common::wire::strips::JobReport;
 use common::{ChunkHandle, ClientId, Epoch, RequestId, Span, StoreId, Time};
-use master_core::leader::{Conversions, NextRepair, Repairs, StripNews};
+use master_core::leader::{Conversions, NextRepair, Repairs, StoreObservations};
 use master_core::{
     Command, CrowdedSearch, ExpiredBefore, Job, JobPlan, LogCommand, Metadata, Reply, claimed_before,
 };
@@ -383,10 +383,10 @@ impl Cluster {
 
     fn leader_tick(&mut self) {
         let now = self.now;
-        let able =
+        let strip_capable =
             self.disks().filter(|(_, disk)| disk.condition == Condition::Up).map(|(id, _)| id).collect();
-        let news = StripNews { able, ..StripNews::default() };
-        self.repairs.on_news(&news);
+        let news = StoreObservations { strip_capable, ..StoreObservations::default() };
+        self.repairs.on_store_observations(&news);
         self.repairs.find(now, now.0, &self.state);
         if let Some((items, _)) = self.repairs.list(now, &self.state) {
             self.waiting = items;
@@ -405,7 +405,7 @@ impl Cluster {
                 }
             }
         }
-        self.conversions.on_news(now, &self.state, news);
+        self.conversions.on_store_observations(now, &self.state, news);
         for command in self.conversions.end_late_jobs(now, &self.state) {
             self.propose(command);
         }

@@ -168,7 +168,7 @@ impl Conn {
     }
 
     /// Whether the caller's certificate has changed since it connected.
-    pub fn shows_earlier(&self, now: &Credentials) -> bool {
+    pub fn has_stale_certificate(&self, now: &Credentials) -> bool {
         match (&self.shared.credential, now.get()) {
             (Some(credential), Some(now)) => !credential.shows_the_same(&now),
             _ => false,
@@ -243,11 +243,11 @@ impl Conn {
         epoch: u64,
         payload: Payload,
     ) -> Result<oneshot::Receiver<Frame>, NetError> {
-        self.send_noting(message, epoch, payload, None).await
+        self.send_with_progress(message, epoch, payload, None).await
     }
 
     /// Like `send`, and records the reply's arrival in `progress`, even if the caller has timed out by then.
-    pub async fn send_noting<M: Message>(
+    pub async fn send_with_progress<M: Message>(
         &self,
         message: &M,
         epoch: u64,
@@ -308,7 +308,7 @@ impl Conn {
     }
 
     /// Like `answer`, but waits as long as there is progress, within the limits of `patience`.
-    pub async fn answer_patiently<R: Message>(
+    pub async fn answer_with_idle_timeout<R: Message>(
         &self,
         answer: oneshot::Receiver<Frame>,
         patience: Patience,
