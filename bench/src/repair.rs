@@ -59,15 +59,16 @@ pub fn repair(chunks: u64, json: bool) -> anyhow::Result<()> {
     let lacking: u64 = counts.iter().filter(|c| c.live < c.want).map(|c| c.chunks).sum();
     anyhow::ensure!(lacking == lost, "{lacking} chunks lack a replica, and {lost} were on {DEAD}");
     let first = found.len();
-    match json {
-        true => println!(
+    if json {
+        println!(
             "{}",
             json!({"chunks": chunks, "lost_replicas": lost, "counted_us": counted_us, "known_us": known_us,
                    "first": first, "first_us": found_us, "built_s": built_s})
-        ),
-        false => println!(
+        )
+    } else {
+        println!(
             "{chunks} chunks, {lost} of them on the dead store: counted in {counted_us} us, all known in {known_us} us, the first {first} to repair in {found_us} us"
-        ),
+        )
     }
     Ok(())
 }

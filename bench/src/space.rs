@@ -100,9 +100,10 @@ impl Bench {
     }
 
     fn print(&self, name: &str, first: f64, second: f64) {
-        match self.json {
-            true => println!("{}", json!({"kind": name, "first": first, "second": second})),
-            false => println!("{name:<52} {first:>9.2} {second:>9.2} {:>7.2}", first / second),
+        if self.json {
+            println!("{}", json!({"kind": name, "first": first, "second": second}))
+        } else {
+            println!("{name:<52} {first:>9.2} {second:>9.2} {:>7.2}", first / second)
         }
     }
 

@@ -383,9 +383,10 @@ fn report(
     let (chunks, is_all) = take_page(chunks);
     let (strips, last) = take_page(strips);
     let removals = Late(strips.iter().filter_map(|held| held.removal(tombstone_of(held.strip))).collect());
-    match chunks.is_empty() && !strips.is_empty() {
-        true => StoreRequest::ReportStrips { uuid, strips, cluster, last, removals },
-        false => StoreRequest::ReportChunks { uuid, chunks, last: is_all && strips.is_empty() },
+    if chunks.is_empty() && !strips.is_empty() {
+        StoreRequest::ReportStrips { uuid, strips, cluster, last, removals }
+    } else {
+        StoreRequest::ReportChunks { uuid, chunks, last: is_all && strips.is_empty() }
     }
 }
 

@@ -235,9 +235,10 @@ async fn mv(client: &Client, from: &OsStr, to: &OsStr, no_clobber: bool) -> anyh
     if directory && to.strip_prefix(&source[..]).is_some_and(|rest| rest.starts_with(b"/")) {
         bail!("{}: a directory cannot be moved into itself, to {}", printable(&source), printable(&to));
     }
-    let done = match no_clobber {
-        true => client.rename(&source, &to, false).await,
-        false => client.replace(&source, &to).await,
+    let done = if no_clobber {
+        client.rename(&source, &to, false).await
+    } else {
+        client.replace(&source, &to).await
     };
     with_parent_hint(client, &to, done).await
 }
@@ -334,9 +335,10 @@ fn read_records(
 ) -> std::io::Result<()> {
     loop {
         let mut record = vec![];
-        match lines {
-            true => input.read_until(b'\n', &mut record)?,
-            false => input.read_to_end(&mut record)?,
+        if lines {
+            input.read_until(b'\n', &mut record)?
+        } else {
+            input.read_to_end(&mut record)?
         };
         if record.is_empty() {
             return Ok(());

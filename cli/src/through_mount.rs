@@ -122,9 +122,10 @@ async fn replace(
 ) -> anyhow::Result<()> {
     for path in paths {
         let new = async {
-            match Path::new(path.typed).is_absolute() {
-                true => translator.absolute(path.typed, path.how).await,
-                false => translator.relative(here.base_path()?, path.typed, path.how).await,
+            if Path::new(path.typed).is_absolute() {
+                translator.absolute(path.typed, path.how).await
+            } else {
+                translator.relative(here.base_path()?, path.typed, path.how).await
             }
         };
         *path.typed = new.await.with_context(|| printable(path.typed.as_bytes()))?;

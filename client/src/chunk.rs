@@ -157,9 +157,10 @@ impl ChunkIo {
 
     /// The timeouts for a transfer: `near` on a local network, else up to the deadline while data moves.
     fn timeouts_for(&self, conn: &Conn, near: Patience) -> Patience {
-        match is_far(conn.round_trip()) {
-            true => Patience { most: near.most.max(self.config.deadline), ..near },
-            false => near,
+        if is_far(conn.round_trip()) {
+            Patience { most: near.most.max(self.config.deadline), ..near }
+        } else {
+            near
         }
     }
 
@@ -174,9 +175,10 @@ impl ChunkIo {
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let (handle, before) = (config.handle, config.primary);
-            let request = match silent {
-                true => MasterRequest::PrimarySilent { handle, epoch: config.epoch },
-                false => MasterRequest::Config { handle, snapshot },
+            let request = if silent {
+                MasterRequest::PrimarySilent { handle, epoch: config.epoch }
+            } else {
+                MasterRequest::Config { handle, snapshot }
             };
             let mut answer = self.masters.ask_until(&request, deadline).await;
             if silent && snapshot > 0 && answer.is_ok() {

@@ -64,9 +64,12 @@ impl LockRanges {
     /// Whether the ranges are sorted, do not overlap and could not be fewer. Ranges from the network may
     /// break this.
     pub fn is_sound(&self) -> bool {
-        let follows = |a: &LockRange, b: &LockRange| match a.exclusive == b.exclusive {
-            true => a.last < b.first && a.last + 1 < b.first,
-            false => a.last < b.first,
+        let follows = |a: &LockRange, b: &LockRange| {
+            if a.exclusive == b.exclusive {
+                a.last < b.first && a.last + 1 < b.first
+            } else {
+                a.last < b.first
+            }
         };
         self.0.iter().all(|s| s.first <= s.last) && self.0.windows(2).all(|w| follows(&w[0], &w[1]))
     }

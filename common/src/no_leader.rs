@@ -34,15 +34,16 @@ pub fn problem(answers: &BTreeMap<u64, Status>, configured: &[String], waited: D
         Some(voters) => {
             let silent = voters.iter().filter(|(id, _)| !answers.contains_key(id));
             let silent: Vec<String> = silent.map(name).collect();
-            match has_majority(answers) {
-                false => (
-                    silent,
-                    "Start these masters. They do not run, or this machine does not reach them: then check its network. Until most masters answer, nothing can be read or changed from here.",
-                ),
-                true => (
+            if has_majority(answers) {
+                (
                     voters.iter().map(name).collect(),
                     "Most masters answer, but they have no leader. If this lasts for more than some seconds, check the network between them, and their disks.",
-                ),
+                )
+            } else {
+                (
+                    silent,
+                    "Start these masters. They do not run, or this machine does not reach them: then check its network. Until most masters answer, nothing can be read or changed from here.",
+                )
             }
         }
     };

@@ -283,15 +283,14 @@ impl Cluster {
             return Ok(());
         }
         for name in self.names()? {
-            let addr = match name.starts_with('m') {
-                true => self.master_config(&name)?.listen,
-                false => {
-                    let config = self.chunkserver_config(&name)?;
-                    if config.port == 0 {
-                        continue;
-                    }
-                    std::net::SocketAddr::new(config.bind, config.port).to_string()
+            let addr = if name.starts_with('m') {
+                self.master_config(&name)?.listen
+            } else {
+                let config = self.chunkserver_config(&name)?;
+                if config.port == 0 {
+                    continue;
                 }
+                std::net::SocketAddr::new(config.bind, config.port).to_string()
             };
             let lock = self.dir.join(&name).join("data/LOCK");
             let is_locked = || File::open(&lock).is_ok_and(|lock| lock.try_lock().is_err());

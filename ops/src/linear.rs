@@ -211,12 +211,11 @@ mod tests {
                 // The operation takes effect at time `10 * n`, and overlaps with its neighbours.
                 let (call, end) =
                     (10 * n - rng.random_range(0..25).min(10 * n), 10 * n + rng.random_range(0..25));
-                let did = match rng.random_bool(0.5) {
-                    true => {
-                        value = n;
-                        RegisterAccess::Write(n)
-                    }
-                    false => RegisterAccess::Read(value),
+                let did = if rng.random_bool(0.5) {
+                    value = n;
+                    RegisterAccess::Write(n)
+                } else {
+                    RegisterAccess::Read(value)
                 };
                 ops.push(RegisterOp { call, end: rng.random_bool(0.9).then_some(end), did });
             }

@@ -138,9 +138,10 @@ impl<'a> BodyReader<'a> {
     }
 
     async fn need_data(&mut self) -> Result<()> {
-        match self.has_data().await? {
-            true => Ok(()),
-            false => Err(Kind::IncompleteBody.because("the body is shorter than the request says")),
+        if self.has_data().await? {
+            Ok(())
+        } else {
+            Err(Kind::IncompleteBody.because("the body is shorter than the request says"))
         }
     }
 

@@ -177,9 +177,10 @@ fn public_operation(head: &Head, target: &Target) -> Result<Op> {
 }
 
 fn check_writer(s3_key: &S3Key) -> Result<()> {
-    match s3_key.write {
-        true => Ok(()),
-        false => Err(Kind::AccessDenied.because(format!("the S3 key {} may only read", s3_key.name))),
+    if s3_key.write {
+        Ok(())
+    } else {
+        Err(Kind::AccessDenied.because(format!("the S3 key {} may only read", s3_key.name)))
     }
 }
 

@@ -156,9 +156,10 @@ impl MemDisk {
 
     /// Data of a file, or an error if a part of it is unreadable.
     pub fn try_read(&self, file: FileRef, offset: u64, len: u32) -> Result<Bytes, String> {
-        match pages(offset, len as usize).any(|page| self.unreadable.contains(&(file, page))) {
-            true => Err("input/output error".into()),
-            false => Ok(self.read(file, offset, len)),
+        if pages(offset, len as usize).any(|page| self.unreadable.contains(&(file, page))) {
+            Err("input/output error".into())
+        } else {
+            Ok(self.read(file, offset, len))
         }
     }
 

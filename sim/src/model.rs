@@ -514,12 +514,11 @@ impl State {
             Output::Peer { to, msg, data } => {
                 assert_eq!(msg.invalid(), None, "{from} sends {to} an invalid message: {msg:?}");
                 let to_n = to.0 as usize - 1;
-                match self.is_up(to) {
-                    true => {
-                        let (bulk, data) = (msg.is_bulk(), data.concat().into());
-                        self.send(n, to_n, bulk, Input::Peer { from, snapshot: 0, msg, data });
-                    }
-                    false => self.send(to_n, n, false, Input::PeerUnreachable { peer: to }),
+                if self.is_up(to) {
+                    let (bulk, data) = (msg.is_bulk(), data.concat().into());
+                    self.send(n, to_n, bulk, Input::Peer { from, snapshot: 0, msg, data });
+                } else {
+                    self.send(to_n, n, false, Input::PeerUnreachable { peer: to })
                 }
             }
             Output::Reply { conn, request, msg, .. } => {
@@ -573,9 +572,10 @@ impl State {
         let incarnation = self.servers[n].incarnation;
         let writer = &mut self.writers[w as usize];
         (writer.asked, writer.gets_no_reply, writer.refused_at) = ((n, incarnation), false, None);
-        match self.is_up(store) {
-            true => self.client_requests.entry((w, n)).or_default().push_back(input.into()),
-            false => self.writers[w as usize].gets_no_reply = true,
+        if self.is_up(store) {
+            self.client_requests.entry((w, n)).or_default().push_back(input.into())
+        } else {
+            self.writers[w as usize].gets_no_reply = true
         }
     }
 

@@ -47,9 +47,12 @@ fn install_panic_hook() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         let before = take_hook();
-        set_hook(Box::new(move |info: &PanicHookInfo| match QUIET.get() {
-            true => PANIC_MESSAGE.with(|said| *said.borrow_mut() = info.to_string()),
-            false => before(info),
+        set_hook(Box::new(move |info: &PanicHookInfo| {
+            if QUIET.get() {
+                PANIC_MESSAGE.with(|said| *said.borrow_mut() = info.to_string())
+            } else {
+                before(info)
+            }
         }));
     });
 }

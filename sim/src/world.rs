@@ -620,10 +620,7 @@ impl World {
         at = at.max(last + Span(1));
         let now = self.now;
         if let Some(cut) = self.cuts.iter().find(|c| (c.from, c.to) == (from, to) && now < c.until) {
-            match cut.breaks {
-                true => return,
-                false => at = at.max(cut.until),
-            }
+            if cut.breaks { return } else { at = at.max(cut.until) }
         }
         self.last_arrival.insert((from, to, bulk), at);
         self.schedule(at, self.input_event(to, input));
@@ -666,9 +663,10 @@ impl World {
         }
         server.paused = None;
         server.incarnation += 1;
-        match power {
-            true => server.disk.power_lost(&mut self.rng),
-            false => server.disk.process_lost(&mut self.rng),
+        if power {
+            server.disk.power_lost(&mut self.rng)
+        } else {
+            server.disk.process_lost(&mut self.rng)
         }
         let (store, session) = (server.id, server.session);
         if told && self.has_leader() {
@@ -1011,9 +1009,10 @@ impl World {
             }
             Event::Disk { store, op, .. } => {
                 let disk = &mut self.servers[store].disk;
-                let done = match self.plan.options.rough_disks {
-                    true => disk.try_perform(op, &mut self.rng),
-                    false => disk.perform(op),
+                let done = if self.plan.options.rough_disks {
+                    disk.try_perform(op, &mut self.rng)
+                } else {
+                    disk.perform(op)
                 };
                 self.step(store, Input::Disk(done));
             }

@@ -93,9 +93,10 @@ impl Lifetime {
             } else {
                 self.random_event()
             }
-            match self.rng.random_bool(0.6) || event == EVENTS - 1 {
-                true => self.settle_and_check(),
-                false => self.cluster.run_for(Span::from_ms(self.rng.random_range(0..30_000))),
+            if self.rng.random_bool(0.6) || event == EVENTS - 1 {
+                self.settle_and_check()
+            } else {
+                self.cluster.run_for(Span::from_ms(self.rng.random_range(0..30_000)))
             }
         }
         self.cluster.state.check();
@@ -249,13 +250,11 @@ impl Lifetime {
 
     fn change_code(&mut self) {
         let path = self.directory();
-        let policy = match self.rng.random_bool(0.35) {
-            true => ErasurePolicy::Off,
-            false => {
-                let code =
-                    CODES.choose(&mut self.rng).expect("there are some").parse().expect("it is a code");
-                ErasurePolicy::On { code, after_ms: 0 }
-            }
+        let policy = if self.rng.random_bool(0.35) {
+            ErasurePolicy::Off
+        } else {
+            let code = CODES.choose(&mut self.rng).expect("there are some").parse().expect("it is a code");
+            ErasurePolicy::On { code, after_ms: 0 }
         };
         self.cluster.add_trace(format!("{path}: {policy:?}"));
         self.cluster.mutate(Mutation::SetErasure { path: path.into(), policy: Some(policy) });

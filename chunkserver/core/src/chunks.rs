@@ -121,9 +121,10 @@ impl Chunks {
         let stays = replica.as_ref().is_some_and(|replica| replica.chunk.epoch() >= epoch);
         // A corrupt copy must not serve as the base of an incremental copy.
         let discard = discard || !stays && cx.lists.is_corrupt(handle) && !Mutant::CorruptBase.on();
-        let record = match discard && epoch != Epoch::DELETED {
-            true => Record::Discarded { handle, epoch },
-            false => Record::Removed { handle, epoch },
+        let record = if discard && epoch != Epoch::DELETED {
+            Record::Discarded { handle, epoch }
+        } else {
+            Record::Removed { handle, epoch }
         };
         cx.store.record(&record, ticket);
         let Some(mut replica) = replica.filter(|_| !stays) else { return false };

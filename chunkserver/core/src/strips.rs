@@ -63,13 +63,10 @@ impl JobContext<'_> {
     }
 
     fn send_data(&mut self, to: StoreId, message: StripMessage, data: Bytes) {
-        match to == self.cx.id {
-            true => self.loopback.push_back((message, data)),
-            false => self.cx.send_data(
-                to,
-                Peer::Strips(message),
-                Vec::from_iter((!data.is_empty()).then_some(data)),
-            ),
+        if to == self.cx.id {
+            self.loopback.push_back((message, data))
+        } else {
+            self.cx.send_data(to, Peer::Strips(message), Vec::from_iter((!data.is_empty()).then_some(data)))
         }
     }
 }

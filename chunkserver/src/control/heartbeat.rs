@@ -148,15 +148,10 @@ impl Lease<'_> {
         let heard = self.shard.truncation_cursor;
         let late = LateBeat { knows_strips: true, fences: Late(Some(known.fences.clone())) };
         let late = if self.takes_late_fields.load(Ordering::Relaxed) { Late(late) } else { Late::default() };
-        match self.server.has_access_lists.load(Ordering::Relaxed) {
-            false => StoreRequest::HeartbeatSince { beat, heard, late },
-            true => StoreRequest::HeartbeatAccess {
-                beat,
-                heard,
-                access: known.access,
-                knows: ACCESS_LIST_FORM,
-                late,
-            },
+        if self.server.has_access_lists.load(Ordering::Relaxed) {
+            StoreRequest::HeartbeatAccess { beat, heard, access: known.access, knows: ACCESS_LIST_FORM, late }
+        } else {
+            StoreRequest::HeartbeatSince { beat, heard, late }
         }
     }
 

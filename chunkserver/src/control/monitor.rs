@@ -152,10 +152,7 @@ impl Monitor {
             None => format!("data directory {}", n + 1),
         };
         let waiting: Vec<String> = stores.iter().enumerate().filter(waits).map(name).collect();
-        match waiting.is_empty() {
-            true => Ok(()),
-            false => Err(format!("without a lease: {}", waiting.join(", "))),
-        }
+        if waiting.is_empty() { Ok(()) } else { Err(format!("without a lease: {}", waiting.join(", "))) }
     }
 
     fn export(&self, page: &mut Page) {

@@ -256,12 +256,11 @@ impl Disk {
         let open = self.open(file).await?;
         let aligned =
             (data.as_ptr() as usize).is_multiple_of(BLOCK_BYTES) && data.len().is_multiple_of(BLOCK_BYTES);
-        let data = match aligned {
-            true => data,
-            false => {
-                let len = data.len().next_multiple_of(BLOCK_BYTES);
-                AlignedBuf::padded(&data).freeze(len)
-            }
+        let data = if aligned {
+            data
+        } else {
+            let len = data.len().next_multiple_of(BLOCK_BYTES);
+            AlignedBuf::padded(&data).freeze(len)
         };
         match self.engine {
             Engine::Uring => {

@@ -58,10 +58,8 @@ mod tests {
 
     #[test]
     fn an_older_kernel_gets_a_ring_without_single_issuer() {
-        let linux_5_19 = |single| match single {
-            true => Err(Error::from_raw_os_error(libc::EINVAL)),
-            false => Ok("a ring"),
-        };
+        let linux_5_19 =
+            |single| if single { Err(Error::from_raw_os_error(libc::EINVAL)) } else { Ok("a ring") };
         assert_eq!(with_single_issuer_fallback(linux_5_19).unwrap(), "a ring");
         let forbidden = with_single_issuer_fallback(|_| Err::<(), _>(Error::from_raw_os_error(libc::EPERM)));
         assert_eq!(forbidden.unwrap_err().kind(), ErrorKind::PermissionDenied);

@@ -88,9 +88,10 @@ impl Difference {
     /// The stores that differ from a majority of replicas with equal data; none if there is no such majority.
     fn minority_stores(&self) -> Vec<StoreId> {
         let most = self.groups.iter().max_by_key(|group| group.len()).expect("they differ");
-        match 2 * most.len() > self.config.members.len() {
-            true => self.groups.iter().flatten().copied().filter(|m| !most.contains(m)).collect(),
-            false => vec![],
+        if 2 * most.len() > self.config.members.len() {
+            self.groups.iter().flatten().copied().filter(|m| !most.contains(m)).collect()
+        } else {
+            vec![]
         }
     }
 }

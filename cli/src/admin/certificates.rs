@@ -128,13 +128,14 @@ async fn add(client: &Client, new: &NewClient, keeps_history: bool, json: bool) 
     let (who, credential) = client.admit(name, role).await?;
     let credential = ClientFile { path: directory.map(|(_, path)| path), ..credential };
     write_credential_file(client, who, name, file, &toml::to_string(&credential)?).await?;
-    match json {
-        true => print(&json!({"member": who.to_string(), "name": name, "file": path})),
-        false => println!(
+    if json {
+        print(&json!({"member": who.to_string(), "name": name, "file": path}))
+    } else {
+        println!(
             "wrote {}, with which {name} can {}. It contains a private key: keep it secret",
             path.display(),
             if new.gateway { "run `cairn s3`" } else { "use the cluster" }
-        ),
+        )
     }
     // The credential file is already written, so a failure of this query is ignored.
     let is_limited = new.read_only || keeps_history || root != FileId::ROOT;

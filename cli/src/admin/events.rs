@@ -19,9 +19,12 @@ const FEATURE_TIMEOUT: Duration = Duration::from_secs(5);
 pub async fn run(client: &Client, since_ns: Option<i64>, follow: bool, json: bool) -> anyhow::Result<()> {
     let last = since_ns.is_none().then_some(TAIL_COUNT);
     let mut query = EventQuery { after: 0, since_ns: since_ns.unwrap_or(0), last };
-    let show = |events: Vec<Event>| match json {
-        true => events.iter().for_each(|event| print(&as_json(event))),
-        false => lines(&events).iter().for_each(|line| println!("{line}")),
+    let show = |events: Vec<Event>| {
+        if json {
+            events.iter().for_each(|event| print(&as_json(event)))
+        } else {
+            lines(&events).iter().for_each(|line| println!("{line}"))
+        }
     };
     // Ignore a timeout: the masters then refuse the next request and give the reason.
     let _ = tokio::time::timeout(FEATURE_TIMEOUT, client.wait_for_feature(Feature::Events, |_| {})).await;

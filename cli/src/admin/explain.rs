@@ -178,9 +178,10 @@ fn describe_pending_work(report: &ChunkReport, stores: &[StoreInfo]) -> Vec<Stri
     if let Some((ms, why)) = &report.lacking {
         let what = if code.is_some() { "strips" } else { "replicas" };
         let since = format!("It has had too few {what} for {:.1} s", *ms as f64 / 1e3);
-        lines.push(match why.is_empty() {
-            true => format!("{since}, and is repaired next."),
-            false => format!("{since}. The repair waits: {why}."),
+        lines.push(if why.is_empty() {
+            format!("{since}, and is repaired next.")
+        } else {
+            format!("{since}. The repair waits: {why}.")
         });
     }
     if lines.is_empty() {

@@ -46,17 +46,16 @@ pub async fn change(client: &Client, command: MasterCommand, json: bool) -> anyh
         Some(id) => administrator_of(client, id).await?,
         None => None,
     };
-    match json {
-        true => print(&json!({"done": done, "voters": voters, "client": left})),
-        false => {
-            let voters = voters.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
-            println!("{done}. Voting masters: {voters}");
-            if let Some(name) = left {
-                println!(
-                    "The host of this master can still administer the cluster as the client {name}. \
+    if json {
+        print(&json!({"done": done, "voters": voters, "client": left}))
+    } else {
+        let voters = voters.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
+        println!("{done}. Voting masters: {voters}");
+        if let Some(name) = left {
+            println!(
+                "The host of this master can still administer the cluster as the client {name}. \
                      `cairn admin client remove {name}` ends that"
-                );
-            }
+            );
         }
     }
     Ok(())

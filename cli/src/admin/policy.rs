@@ -42,10 +42,8 @@ pub async fn show_or_set(client: &Client, dir: &[u8], change: Change, json: bool
     );
     let changes_files = new_files != Policy::default() || inherit;
     let is_changed = changes_files || erasure.is_some() || cold_label.is_some();
-    let files = match changes_files {
-        true => client.set_policy(dir, new_files).await?,
-        false => client.policy(dir).await?,
-    };
+    let files =
+        if changes_files { client.set_policy(dir, new_files).await? } else { client.policy(dir).await? };
     let changed = if changes_files { "; only the settings for new files were changed" } else { "" };
     // Set the cold label first: the masters validate an erasure code against the stores with that label.
     let mut cold = cold_policy(client, dir).await?;

@@ -48,10 +48,7 @@ impl WaitProgress {
 
 /// The number of live replicas; none if the masters are of an earlier version, which does not report it.
 async fn health(client: &Client) -> anyhow::Result<Option<Health>> {
-    match client.status().await?.knows(Feature::Health) {
-        true => Ok(Some(client.health().await?)),
-        false => Ok(None),
-    }
+    if client.status().await?.knows(Feature::Health) { Ok(Some(client.health().await?)) } else { Ok(None) }
 }
 
 /// Number of servers that may hold replicas, now or after their return.
@@ -204,21 +201,17 @@ pub async fn drain(
                 code.strips()
             );
         }
-        let too_few = match most > others {
-            true => format!(
-                "; some chunks want {most} replicas, and only {others} other servers are there: add one"
-            ),
-            false => {
-                most_common_reason(&repairs).map_or(String::new(), |why| format!("; chunks wait: {why}"))
-            }
+        let too_few = if most > others {
+            format!("; some chunks want {most} replicas, and only {others} other servers are there: add one")
+        } else {
+            most_common_reason(&repairs).map_or(String::new(), |why| format!("; chunks wait: {why}"))
         };
         let line = |i: &&client::DrainItem| {
             let is_up = stores.iter().any(|s| s.server == i.server && s.up);
-            let down = match is_up {
-                true => "",
-                false => {
-                    "; it is down: start it, or take each of its stores off the list with `cairn admin forget STORE`"
-                }
+            let down = if is_up {
+                ""
+            } else {
+                "; it is down: start it, or take each of its stores off the list with `cairn admin forget STORE`"
             };
             format!("{}: {}{down}", i.server, format_remaining(i))
         };

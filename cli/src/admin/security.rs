@@ -149,13 +149,14 @@ async fn make_permissive(cluster: &Option<String>, config: Option<&Path>, json: 
     wait_for_certificates(&client, &administrator, &masters).await?;
     own_clusters::link(&local.administrator, &file)?;
     let shown = local.administrator.display();
-    match json {
-        true => print(&json!({"security": "permissive", "file": local.administrator})),
-        false => println!(
+    if json {
+        print(&json!({"security": "permissive", "file": local.administrator}))
+    } else {
+        println!(
             "all servers have certificates, and callers without one are still served. {shown} is the file of the \
              administrator: keep it secret.\nNext: `cairn admin client add NAME` for each other client, then `cairn \
              admin security required`"
-        ),
+        )
     }
     Ok(())
 }
@@ -321,15 +322,14 @@ fn install_admin_file(dir: &Path) -> anyhow::Result<Option<ClientFile>> {
     if administrator.symlink_metadata().is_ok_and(|found| found.is_symlink()) {
         return Ok(None);
     }
-    let file = match administrator.exists() {
-        true => {
-            let file = read_file(&administrator)?;
-            std::fs::rename(&administrator, &cluster)
-                .with_context(|| format!("replace {}", cluster.display()))?;
-            file
-        }
+    let file = if administrator.exists() {
+        let file = read_file(&administrator)?;
+        std::fs::rename(&administrator, &cluster)
+            .with_context(|| format!("replace {}", cluster.display()))?;
+        file
+    } else {
         // An earlier run may have been interrupted after the rename.
-        false => read_file(&cluster)?,
+        read_file(&cluster)?
     };
     if file.certificate.is_none() {
         return Ok(None);

@@ -112,9 +112,10 @@ fn format_us(us: Option<u64>) -> String {
 
 /// Truncates `text` to `length` characters, ending with an ellipsis.
 fn truncate(text: &str, length: usize) -> String {
-    match text.chars().count() > length {
-        true => text.chars().take(length - 1).chain(['…']).collect(),
-        false => text.to_owned(),
+    if text.chars().count() > length {
+        text.chars().take(length - 1).chain(['…']).collect()
+    } else {
+        text.to_owned()
     }
 }
 

@@ -7,13 +7,17 @@ use client::{Client, Entry, FileKind};
 /// Prints the tree as a drawing, or each entry as a line of JSON.
 pub async fn tree(client: &Client, root: &[u8], json: bool) -> anyhow::Result<()> {
     // Only the JSON output shows file lengths, and so needs exact ones.
-    let list = async |dir: &[u8]| match json {
-        true => client.list_exact(dir).await.map(|all| all.into_iter().map(Entry::from).collect()),
-        false => client.list(dir).await,
+    let list = async |dir: &[u8]| {
+        if json {
+            client.list_exact(dir).await.map(|all| all.into_iter().map(Entry::from).collect())
+        } else {
+            client.list(dir).await
+        }
     };
-    match json {
-        true => print(&attr_json(root, &client.lookup(root).await?)),
-        false => println!("{}", printable(root)),
+    if json {
+        print(&attr_json(root, &client.lookup(root).await?))
+    } else {
+        println!("{}", printable(root))
     }
     let mut stack: Vec<(Vec<u8>, String, std::vec::IntoIter<Entry>)> =
         vec![(root.to_vec(), String::new(), list(root).await?.into_iter())];
@@ -24,9 +28,10 @@ pub async fn tree(client: &Client, root: &[u8], json: bool) -> anyhow::Result<()
             continue;
         };
         let (last, full) = (entries.len() == 0, join(dir, &entry.name));
-        match json {
-            true => print(&attr_json(&full, &entry.attr)),
-            false => println!("{indent}{}{}", if last { "└── " } else { "├── " }, printable(&entry.name)),
+        if json {
+            print(&attr_json(&full, &entry.attr))
+        } else {
+            println!("{indent}{}{}", if last { "└── " } else { "├── " }, printable(&entry.name))
         }
         if entry.attr.kind == FileKind::Directory {
             dirs += 1;

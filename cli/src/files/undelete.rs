@@ -111,9 +111,10 @@ pub async fn run(client: &Client, from: &[u8], to: &[u8], json: bool) -> anyhow:
     let restored = restore(client, &contents).await?;
     if restored.count > 0 && !json {
         let what = plural(restored.count, "entry that was", "entries that were");
-        match contents.with_dir {
-            true => println!("also restored {what} deleted with {}", printable(from)),
-            false => println!("restored {what} deleted in {}", printable(from)),
+        if contents.with_dir {
+            println!("also restored {what} deleted with {}", printable(from))
+        } else {
+            println!("restored {what} deleted in {}", printable(from))
         }
     }
     let Restored { failed, earlier, .. } = restored;

@@ -210,19 +210,21 @@ fn recover_master(
 }
 
 fn outdated_heading(accepted: &AcceptedLoss) -> &'static str {
-    match accepted.changes {
-        true => "files with old contents, because only outdated copies of a chunk are left",
-        false => "files that cannot be read, because only outdated copies of a chunk are left",
+    if accepted.changes {
+        "files with old contents, because only outdated copies of a chunk are left"
+    } else {
+        "files that cannot be read, because only outdated copies of a chunk are left"
     }
 }
 
 fn outdated_advice(config: &Config, accepted: &AcceptedLoss) -> String {
-    match accepted.changes {
-        true => "Compare them with a backup of the files, and delete those that are of no use.".into(),
-        false => format!(
+    if accepted.changes {
+        "Compare them with a backup of the files, and delete those that are of no use.".into()
+    } else {
+        format!(
             "To use these copies, delete {}, and repeat the command with --accept-outdated before you start the master.",
             config.dir.display()
-        ),
+        )
     }
 }
 

@@ -67,9 +67,10 @@ fn with_paths(command: Command) -> Command {
     let is_transfer = matches!(command.get_name(), "put" | "get");
     let complete = |arg: Arg| {
         let can_be_path = arg.get_value_parser().type_id() == ValueParser::os_string().type_id();
-        match can_be_path && !NON_PATH_ARGS.contains(&arg.get_id().as_str()) {
-            true => arg.add(ArgValueCompleter::new(move |typed: &OsStr| paths(typed, is_transfer))),
-            false => arg,
+        if can_be_path && !NON_PATH_ARGS.contains(&arg.get_id().as_str()) {
+            arg.add(ArgValueCompleter::new(move |typed: &OsStr| paths(typed, is_transfer)))
+        } else {
+            arg
         }
     };
     command.mut_args(complete).mut_subcommands(with_paths)

@@ -78,9 +78,10 @@ fn run_scenario(
     let next = AtomicU64::new(options.seed);
     let end = options.seed.saturating_add(options.seeds);
     let sum = Mutex::new(ScenarioTotals::default());
-    let bar = match std::io::stderr().is_terminal() && !json {
-        true => indicatif::ProgressBar::new(options.seeds),
-        false => indicatif::ProgressBar::hidden(),
+    let bar = if std::io::stderr().is_terminal() && !json {
+        indicatif::ProgressBar::new(options.seeds)
+    } else {
+        indicatif::ProgressBar::hidden()
     };
     bar.enable_steady_tick(Duration::from_millis(200));
     std::thread::scope(|threads| {
@@ -108,11 +109,12 @@ fn run_scenario(
     let ScenarioTotals { seeds, done, mut failures } = sum.into_inner().expect("never poisoned");
     failures.sort_by_key(|(seed, _)| *seed);
     let wall = began.elapsed().as_secs_f64();
-    match json {
-        true => print(
+    if json {
+        print(
             &json!({"scenario": name, "first_seed": options.seed, "seeds": seeds, "failed": failures.len(), "acknowledged": done.acked, "reads": done.reads, "repairs": done.repairs, "within_servers": done.within_servers, "compacted_bytes": done.compacted_bytes, "lost": done.lost, "clones": done.clones, "coded": done.coded, "decoded": done.decoded, "rebuilt": done.rebuilt, "virtual_ms": done.ms, "wall_s": wall, "fingerprint": options.fingerprint.then(|| format!("{:016x}", done.fingerprint))}),
-        ),
-        false => println!(
+        )
+    } else {
+        println!(
             "{name:<18} {seeds:>7} seeds {:>3} failed {:>9} acknowledged {:>9} reads {:>7} repairs {:>5} lost {:>6} clones {:>6} coded {:>7.0} s virtual {wall:>6.1} s {:>7.0} seeds/min",
             failures.len(),
             done.acked,
@@ -123,7 +125,7 @@ fn run_scenario(
             done.coded,
             done.ms as f64 / 1e3,
             seeds as f64 / wall * 60.0
-        ),
+        )
     }
     if options.fingerprint && !json {
         println!("{name:<18} fingerprint {:016x}", done.fingerprint);
@@ -173,9 +175,10 @@ fn replay(path: &Path, json: bool) -> anyhow::Result<()> {
             Ok(())
         }
         Err(failure) => {
-            match json {
-                true => print(&json!({"failed": true, "what": failure.what, "trace": failure.trace})),
-                false => failure.trace.iter().for_each(|line| println!("{line}")),
+            if json {
+                print(&json!({"failed": true, "what": failure.what, "trace": failure.trace}))
+            } else {
+                failure.trace.iter().for_each(|line| println!("{line}"))
             }
             bail!("{}", failure.what)
         }

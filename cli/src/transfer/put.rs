@@ -153,9 +153,10 @@ async fn put_tree(
             total.wait_for_slot(&mut in_flight).await?;
             let (client, bar) = (client.clone(), total.bar.clone());
             in_flight.spawn(meta.len(), async move {
-                match meta.is_symlink() {
-                    true => put_link(&client, &local, &target).await,
-                    false => put_file(&client, &local, &target, bar).await,
+                if meta.is_symlink() {
+                    put_link(&client, &local, &target).await
+                } else {
+                    put_file(&client, &local, &target, bar).await
                 }
             });
         }

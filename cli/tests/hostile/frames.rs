@@ -82,10 +82,8 @@ impl Hostile {
         if self.aims && self.flag() {
             return self.kept_chunk;
         }
-        let handle = match self.flag() {
-            true => ChunkHandle(self.rng.random_range(2..60)),
-            false => ChunkHandle(self.number()),
-        };
+        let handle =
+            if self.flag() { ChunkHandle(self.rng.random_range(2..60)) } else { ChunkHandle(self.number()) };
         if handle == self.kept_chunk { ChunkHandle::HOLE } else { handle }
     }
 
@@ -309,14 +307,15 @@ impl Hostile {
             17 => Peer::CopyRefused { copy, code },
             18 => Peer::Fork { handle, epoch, point: committed, config: self.config() },
             19 => Peer::Forked { handle, epoch, to: self.handle() },
-            _ => match self.flag() {
-                true => Peer::Fetch { handle, epoch, serial, index: self.number() as u16 },
-                false => {
+            _ => {
+                if self.flag() {
+                    Peer::Fetch { handle, epoch, serial, index: self.number() as u16 }
+                } else {
                     payload = vec![9; self.rng.random_range(1..5000)];
                     let piece = Some(Piece::of(&payload));
                     Peer::Fetched { handle, epoch, op: self.op(), index: self.number() as u16, piece }
                 }
-            },
+            }
         };
         self.frame(0, &msg, &payload)
     }
@@ -356,9 +355,10 @@ impl Hostile {
             16 => MasterRequest::Recalls { holder: self.request().client },
             20 => MasterRequest::DelegationRecalls { holder: self.request().client },
             21 => {
-                let inner = match self.flag() {
-                    true => MasterRequest::Lookup { path },
-                    false => MasterRequest::As { holder: self.request().client, request: path },
+                let inner = if self.flag() {
+                    MasterRequest::Lookup { path }
+                } else {
+                    MasterRequest::As { holder: self.request().client, request: path }
                 };
                 MasterRequest::As { holder: self.request().client, request: common::wire::to_vec(&inner) }
             }

@@ -225,9 +225,10 @@ impl Hostile {
     /// Sends well-formed messages, and then a request whose answer shows that all were decoded.
     fn visit(&self, stream: TcpStream, caller: Caller, master: bool, frames: &[u8]) -> Result<(), String> {
         let hello = wire::frame(self.cluster, 0, 0, &Hello::new(caller), 0);
-        let last = match master {
-            true => self.frame(LAST, &MasterRequest::Status, &[]),
-            false => self.frame(LAST, &ClientChunk::Stat { handle: ChunkHandle::HOLE }, &[]),
+        let last = if master {
+            self.frame(LAST, &MasterRequest::Status, &[])
+        } else {
+            self.frame(LAST, &ClientChunk::Stat { handle: ChunkHandle::HOLE }, &[])
         };
         let bytes = [&hello, frames, &last].concat();
         let mut writer = stream.try_clone().unwrap();

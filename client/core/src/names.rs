@@ -498,9 +498,10 @@ impl Names {
             if !is_used && Mutant::DeafWhenIdle.on() {
                 return None;
             }
-            return Some(match self.carried_over.is_empty() {
-                true => CacheRequest::Poll(self.poll_request(lease, is_used && !self.is_lease_abandoned)),
-                false => CacheRequest::Begin(self.begin_request()),
+            return Some(if self.carried_over.is_empty() {
+                CacheRequest::Poll(self.poll_request(lease, is_used && !self.is_lease_abandoned))
+            } else {
+                CacheRequest::Begin(self.begin_request())
             });
         }
         if !is_used || now < self.refused_until || now < self.until {

@@ -267,9 +267,12 @@ impl WriteBehind {
             return None;
         }
         let (names, more) = self.tables.names_after(directory, after, limit)?;
-        let mut attr = |inode| match needs_current_attrs {
-            true => self.attr(inode, now),
-            false => self.tables.node(inode).map(|node| node.attr.clone()),
+        let mut attr = |inode| {
+            if needs_current_attrs {
+                self.attr(inode, now)
+            } else {
+                self.tables.node(inode).map(|node| node.attr.clone())
+            }
         };
         let entries = names.into_iter().map(|(name, inode)| Some((name, attr(inode)?)));
         Some((entries.collect::<Option<_>>()?, more))

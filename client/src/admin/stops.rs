@@ -30,12 +30,13 @@ impl Client {
         let stores = self.stores().await?;
         let verdict = |MaintenanceItem { server, left_ms, chunks, at_risk }| {
             let is_up = stores.iter().any(|store| store.server == server && store.up);
-            let (cost, why) = match at_risk > 0 && is_up {
-                true => (
+            let (cost, why) = if at_risk > 0 && is_up {
+                (
                     StopCost::Avoidable,
                     format!("{at_risk} of its {chunks} chunks would have too few live replicas"),
-                ),
-                false => (StopCost::Nothing, String::new()),
+                )
+            } else {
+                (StopCost::Nothing, String::new())
             };
             StopVerdict { who: Principal::Server(server), is_up, left_ms, chunks, at_risk, cost, why }
         };

@@ -133,9 +133,12 @@ impl ChunkIo {
             let local = self.local.clone();
             let is_secured = self.config.credentials.get().is_some();
             // Connecting to the store's local socket may block.
-            let search = move || match is_secured {
-                true => Some((local.first_listening(cluster, &order)?, None)),
-                false => local.first_local_store(cluster, &order).map(|store| (store.id, Some(store))),
+            let search = move || {
+                if is_secured {
+                    Some((local.first_listening(cluster, &order)?, None))
+                } else {
+                    local.first_local_store(cluster, &order).map(|store| (store.id, Some(store)))
+                }
             };
             let (id, store) = tokio::task::spawn_blocking(search).await.ok()??;
             let conn = self.conn(id, Class::Control).await.ok()?;

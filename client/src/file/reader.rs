@@ -95,9 +95,10 @@ impl Client {
 
     /// Opens a file whose attributes were just read.
     pub async fn open_file(&self, attr: Attr) -> Result<FileReader> {
-        let layout = match attr.length == 0 && attr.open.is_none() {
-            true => Default::default(),
-            false => self.layout(attr.file).await?,
+        let layout = if attr.length == 0 && attr.open.is_none() {
+            Default::default()
+        } else {
+            self.layout(attr.file).await?
         };
         Ok(FileReader::new(self.clone(), attr, layout))
     }

@@ -348,17 +348,16 @@ async fn refresh_certificate(
     let (mut loaded, mut reported) = (LoadedFile::default(), String::new());
     while let Some(masters) = masters.upgrade() {
         let (certificate, began) = (&masters.certificate, Instant::now());
-        let pause = match certificate.find_if_missing(masters.cluster()).await {
-            false => RETRY_PAUSE,
-            true => {
-                certificate.renew_certificate(&masters, &mut loaded, false).await.unwrap_or_else(|error| {
-                    if error != reported {
-                        tracing::warn!(error, "cannot renew the client's certificate: trying again");
-                        reported = error;
-                    }
-                    RETRY_PAUSE
-                })
-            }
+        let pause = if certificate.find_if_missing(masters.cluster()).await {
+            certificate.renew_certificate(&masters, &mut loaded, false).await.unwrap_or_else(|error| {
+                if error != reported {
+                    tracing::warn!(error, "cannot renew the client's certificate: trying again");
+                    reported = error;
+                }
+                RETRY_PAUSE
+            })
+        } else {
+            RETRY_PAUSE
         };
         drop((masters, first.take()));
         if tokio::time::timeout(pause, wake.notified()).await.is_ok() {

@@ -142,10 +142,7 @@ impl NameCache {
             used.as_mut().enable();
             if !self.clone().poll(masters.clone()).await {
                 let is_used = self.names().is_used(boot_time());
-                match is_used {
-                    true => tokio::time::sleep(POLL_INTERVAL).await,
-                    false => used.await,
-                }
+                if is_used { tokio::time::sleep(POLL_INTERVAL).await } else { used.await }
             }
         }
     }

@@ -165,9 +165,10 @@ impl ObjectStore for CairnStore {
             let source = format!("{path}: objects have no versions; read it in a snapshot").into();
             return Err(Error::NotSupported { source });
         }
-        let (object, reader) = match options.head {
-            true => (self.stat(path).await?, None),
-            false => self.read(path).await.map(|(object, reader)| (object, Some(reader)))?,
+        let (object, reader) = if options.head {
+            (self.stat(path).await?, None)
+        } else {
+            self.read(path).await.map(|(object, reader)| (object, Some(reader)))?
         };
         let meta = meta::of_object(path.clone(), &object.info);
         options.check_preconditions(&meta)?;

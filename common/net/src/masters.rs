@@ -198,11 +198,10 @@ impl Masters {
     pub fn dial<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, Result<Conn, NetError>> {
         Box::pin(async move {
             let who = Introduction { cluster: self.cluster(), ..self.who.clone() };
-            match who.caller == Caller::Client {
-                true => {
-                    Conn::dial_measuring(addr, &who, Expected::Master, DIAL_TIMEOUT, &self.distances).await
-                }
-                false => Conn::dial_as(addr, &who, Expected::Master, DIAL_TIMEOUT).await,
+            if who.caller == Caller::Client {
+                Conn::dial_measuring(addr, &who, Expected::Master, DIAL_TIMEOUT, &self.distances).await
+            } else {
+                Conn::dial_as(addr, &who, Expected::Master, DIAL_TIMEOUT).await
             }
         })
     }

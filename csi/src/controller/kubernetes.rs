@@ -96,9 +96,10 @@ impl Kubernetes {
         self.follow(Selection::new(None, "", whole), WatchEvent::Claims, sender);
         self.follow(Selection::new(None, "", whole), WatchEvent::Classes, sender);
         self.follow(Selection::new(Some(self.namespace()), &credentials, whole), WatchEvent::Secrets, sender);
-        match with_pods {
-            true => self.follow(ClaimUser::selection(None), WatchEvent::Users, sender),
-            false => drop(sender.send(WatchEvent::Users(Change::All(Default::default())))),
+        if with_pods {
+            self.follow(ClaimUser::selection(None), WatchEvent::Users, sender)
+        } else {
+            drop(sender.send(WatchEvent::Users(Change::All(Default::default()))))
         }
     }
 

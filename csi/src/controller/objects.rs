@@ -166,9 +166,10 @@ impl Objects {
         let is_ours =
             versions.into_iter().flatten().any(|claim| claims::names_provisioner(claim, &self.driver));
         let source = versions.into_iter().flatten().find_map(claims::source_key);
-        match is_ours {
-            true => self.changes.volumes.extend(before.into_iter().chain(now)),
-            false => before.into_iter().chain(now).for_each(|volume| self.mark_changed_if_ours(volume)),
+        if is_ours {
+            self.changes.volumes.extend(before.into_iter().chain(now))
+        } else {
+            before.into_iter().chain(now).for_each(|volume| self.mark_changed_if_ours(volume))
         }
         source.iter().for_each(|source| self.mark_volume_changed(source));
     }

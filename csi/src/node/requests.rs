@@ -31,9 +31,10 @@ fn invalid(why: impl std::fmt::Display) -> Status {
 pub fn path(field: &str, text: &str) -> Result<PathBuf, Status> {
     require(&[(field, text)])?;
     let path = PathBuf::from(text);
-    match path.is_absolute() && !path.components().any(|part| part == Component::ParentDir) {
-        true => Ok(path.components().collect()),
-        false => Err(invalid(format!("{field} {text:?}: needs an absolute path without `..`"))),
+    if path.is_absolute() && !path.components().any(|part| part == Component::ParentDir) {
+        Ok(path.components().collect())
+    } else {
+        Err(invalid(format!("{field} {text:?}: needs an absolute path without `..`")))
     }
 }
 

@@ -23,9 +23,8 @@ pub async fn of(path: &Path, record: &Record, settings: Option<&Settings>) -> Vo
     // The kubelet ignores the condition in an answer without any usage.
     let mut all = vec![usage(BYTES, 0, 0)];
     let measured = async {
-        let (total, free) = calls::space(path).await.map_err(|error| match calls::is_dead(&error) {
-            true => anyhow!(HAS_ENDED),
-            false => anyhow!("the mount fails: {error}"),
+        let (total, free) = calls::space(path).await.map_err(|error| {
+            if calls::is_dead(&error) { anyhow!(HAS_ENDED) } else { anyhow!("the mount fails: {error}") }
         })?;
         all[0] = usage(BYTES, total, free);
         // `statfs` returns cached figures while the masters are unreachable, so this request also tests the

@@ -18,17 +18,19 @@ async fn statuses(server: &Server) -> anyhow::Result<Vec<Status>> {
         }
     };
     let answers = join_all(server.masters.iter().map(&status)).await;
-    match answers.iter().any(Result::is_ok) {
-        true => Ok(answers.into_iter().flatten().collect()),
-        false => answers.into_iter().collect::<anyhow::Result<_>>().context("no master tells its status"),
+    if answers.iter().any(Result::is_ok) {
+        Ok(answers.into_iter().flatten().collect())
+    } else {
+        answers.into_iter().collect::<anyhow::Result<_>>().context("no master tells its status")
     }
 }
 
 pub async fn reason_to_wait(server: &Server, is_master: bool) -> anyhow::Result<Option<&'static str>> {
     let all = statuses(server).await?;
-    Ok(match is_master {
-        true => (all.len() < server.masters.len()).then_some("not all masters answer"),
-        false => all.iter().any(|status| status.degraded > 0).then_some("chunks lack replicas"),
+    Ok(if is_master {
+        (all.len() < server.masters.len()).then_some("not all masters answer")
+    } else {
+        all.iter().any(|status| status.degraded > 0).then_some("chunks lack replicas")
     })
 }
 

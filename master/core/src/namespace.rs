@@ -490,9 +490,10 @@ impl Metadata {
         let minus = old.map_or(Totals::NOTHING, |old| self.cost(old));
         self.within_quotas(parent, minus, Totals::of_entries(1), |_| false)?;
         if old.is_some() {
-            match self.rules.has(Feature::TrashKeepsNames) {
-                true => self.delete_entry(parent, &name, path, now),
-                false => self.replace_entry(parent, &name, now),
+            if self.rules.has(Feature::TrashKeepsNames) {
+                self.delete_entry(parent, &name, path, now)
+            } else {
+                self.replace_entry(parent, &name, now)
             }
         }
         let inode = Inode::symlink(target, now).owned(owner, &self.tree.inodes()[&parent]);

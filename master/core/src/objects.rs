@@ -86,10 +86,8 @@ impl Metadata {
 
     /// The object that currently exists at a resolved key.
     fn object_at(&self, place: &KeyPath) -> Option<FileId> {
-        let is_object = |id: &FileId| match place.ends_with_slash {
-            true => self.is_directory_key(*id),
-            false => self.is_file(*id),
-        };
+        let is_object =
+            |id: &FileId| if place.ends_with_slash { self.is_directory_key(*id) } else { self.is_file(*id) };
         place.found().filter(is_object)
     }
 

@@ -60,9 +60,10 @@ impl Metadata {
 
     /// The tree that contains a chunk's file: the live tree, or that of the snapshot that keeps the chunk.
     pub(crate) fn tree_with(&self, handle: ChunkHandle, chunk: &Chunk) -> Option<&Tree> {
-        match self.tree.inodes().contains_key(&chunk.file) {
-            true => Some(&self.tree),
-            false => Some(&self.snapshots.get(&self.snapshots.kept_for(handle)?)?.tree),
+        if self.tree.inodes().contains_key(&chunk.file) {
+            Some(&self.tree)
+        } else {
+            Some(&self.snapshots.get(&self.snapshots.kept_for(handle)?)?.tree)
         }
     }
 

@@ -95,9 +95,10 @@ impl Rollout {
     /// Grants or withdraws a master's permission to request a certificate.
     fn set_invited(&self, id: u64, is_invited: bool) {
         if let Some(signing) = &mut *self.pending.lock() {
-            match is_invited {
-                true => signing.invited.insert(id),
-                false => signing.invited.remove(&id),
+            if is_invited {
+                signing.invited.insert(id)
+            } else {
+                signing.invited.remove(&id)
             };
         }
     }

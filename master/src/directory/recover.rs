@@ -85,12 +85,11 @@ pub fn recover(
     let (is_empty, dir) = (std::fs::read_dir(&config.dir)?.next().is_none(), config.dir.display());
     ensure!(is_empty, "{dir} is not empty: a recovered master begins in a directory of its own");
     // The lock is held until the new directory is complete.
-    let (mut old, _lock) = match from.is_file() {
-        true => (read_backup(config, from)?, None),
-        false => {
-            let lock = lock_old_directory(config, from)?;
-            (read(from)?, Some(lock))
-        }
+    let (mut old, _lock) = if from.is_file() {
+        (read_backup(config, from)?, None)
+    } else {
+        let lock = lock_old_directory(config, from)?;
+        (read(from)?, Some(lock))
     };
     let certificate = Certificate::new(config, &mut old.state, source)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

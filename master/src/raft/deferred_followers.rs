@@ -41,9 +41,10 @@ impl FollowerReplies {
     }
 
     fn outstanding_for(&self, now: Instant) -> Duration {
-        match self.connected {
-            true => self.since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since)),
-            false => Duration::MAX,
+        if self.connected {
+            self.since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since))
+        } else {
+            Duration::MAX
         }
     }
 }

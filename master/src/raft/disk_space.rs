@@ -70,9 +70,10 @@ impl DiskSpace {
     /// The disk is full, or its free space is unknown.
     pub fn ensure_free(&self, bytes: u64) -> io::Result<()> {
         let disk = rustix::fs::statvfs(&self.dir)?;
-        match disk.f_bavail.saturating_mul(disk.f_frsize) >= bytes {
-            true => Ok(()),
-            false => Err(io::ErrorKind::StorageFull.into()),
+        if disk.f_bavail.saturating_mul(disk.f_frsize) >= bytes {
+            Ok(())
+        } else {
+            Err(io::ErrorKind::StorageFull.into())
         }
     }
 

@@ -57,9 +57,10 @@ impl Image {
             io::BufReader::with_capacity(READ_BYTES, PositionalReader { file: self.file.clone(), at: 0 });
         let mut magic = [0; MAGIC.len()];
         fill(&mut file, &mut magic)?;
-        match magic == *MAGIC {
-            true => Ok(Parts { file, file_len: self.file.metadata()?.len(), ended: false }),
-            false => Err(corrupt("it is no image, or of another version of Cairn")),
+        if magic == *MAGIC {
+            Ok(Parts { file, file_len: self.file.metadata()?.len(), ended: false })
+        } else {
+            Err(corrupt("it is no image, or of another version of Cairn"))
         }
     }
 
@@ -130,10 +131,7 @@ impl Parts {
         }
         let mut part = vec![0; len as usize];
         fill(&mut self.file, &mut part)?;
-        match crc32c(&part) == crc {
-            true => Ok(part),
-            false => Err(corrupt("a part does not match its checksum")),
-        }
+        if crc32c(&part) == crc { Ok(part) } else { Err(corrupt("a part does not match its checksum")) }
     }
 }
 

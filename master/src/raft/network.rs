@@ -307,9 +307,10 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
                     followers.sent(target, now);
                     // Check the connection only after the entries were chosen. On an error, openraft
                     // reconnects.
-                    let answer = match peers.may_use(target, &conn) {
-                        true => conn.send(&RaftCall::Append, 0, payload).await,
-                        false => Err(NetError::Closed { addr: conn.addr().into() }),
+                    let answer = if peers.may_use(target, &conn) {
+                        conn.send(&RaftCall::Append, 0, payload).await
+                    } else {
+                        Err(NetError::Closed { addr: conn.addr().into() })
                     };
                     (conn, (first, last), (term, since_boot, now), answer)
                 }

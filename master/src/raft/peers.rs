@@ -93,11 +93,10 @@ impl Peers {
     pub async fn identify(&self, addr: &str, limit: Duration) -> DialResult {
         let conn = Conn::dial_as(addr, &self.introduction, Expected::Master, limit).await?;
         let found = conn.identify(limit).await?;
-        match is_certified(conn.identity(), found.id) {
-            true => Ok((conn, found)),
-            false => {
-                wrong_master(addr, format!("the server's certificate is not that of master {}", found.id))
-            }
+        if is_certified(conn.identity(), found.id) {
+            Ok((conn, found))
+        } else {
+            wrong_master(addr, format!("the server's certificate is not that of master {}", found.id))
         }
     }
 

@@ -114,11 +114,10 @@ pub(super) fn replay(
             (crc32c(body) == header.body_crc).then_some(body)
         });
         let Some(body) = body else {
-            return match has_later_batch(rest, sequence, batch) {
-                true => Err(format!(
-                    "group {batch} is damaged or missing, and later ones follow, so it was durable"
-                )),
-                false => Ok((batch, at as u64)),
+            return if has_later_batch(rest, sequence, batch) {
+                Err(format!("group {batch} is damaged or missing, and later ones follow, so it was durable"))
+            } else {
+                Ok((batch, at as u64))
             };
         };
         apply_records(body, mode, cache).ok_or("it has a record that cannot be decoded")?;

@@ -101,10 +101,7 @@ fn begin(description: Description, state: Metadata) -> std::io::Result<Arc<tokio
             // A part of the state can be longer than a reply.
             bytes.chunks(PIECE_BYTES).try_for_each(|bytes| {
                 piece.extend_from_slice(bytes);
-                match piece.len() < PIECE_BYTES {
-                    true => Ok(()),
-                    false => out.blocking_send(std::mem::take(&mut piece)),
-                }
+                if piece.len() < PIECE_BYTES { Ok(()) } else { out.blocking_send(std::mem::take(&mut piece)) }
             })
         });
         // Sending fails only if the client has gone away.

@@ -129,9 +129,10 @@ pub(super) fn with_capabilities(
             capabilities.push((config.handle, *store, capability));
         }
     }
-    match capabilities.is_empty() {
-        true => reply,
-        false => MasterReply::Limited { reply: common::wire::encode(&reply), capabilities },
+    if capabilities.is_empty() {
+        reply
+    } else {
+        MasterReply::Limited { reply: common::wire::encode(&reply), capabilities }
     }
 }
 

@@ -195,10 +195,13 @@ impl Rpc {
             MasterRequest::Identify => Ok(MasterReply::Identity(self.master.identity())),
             MasterRequest::Version => Ok(MasterReply::Version(common::version().into())),
             MasterRequest::SlowRequests => Ok(MasterReply::SlowRequests(self.slow.list())),
-            MasterRequest::HasSpace => match self.master.disk_space.is_short() {
-                false => Ok(MasterReply::Done),
-                true => deny(Code::MasterFull, format!("master {}", self.master.id)),
-            },
+            MasterRequest::HasSpace => {
+                if self.master.disk_space.is_short() {
+                    deny(Code::MasterFull, format!("master {}", self.master.id))
+                } else {
+                    Ok(MasterReply::Done)
+                }
+            }
             MasterRequest::ChangeMasters { change, force } => self.change_masters(change, force).await,
             _ => deny(Code::Unexpected, "this master has no code for the request"),
         }

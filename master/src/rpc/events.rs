@@ -55,9 +55,10 @@ impl PendingEvent {
     /// Wraps `change` with the event, if both go into one log entry.
     pub fn with(&self, change: Command) -> Command {
         let (note, path) = (self.note.clone(), self.path.clone());
-        match self.is_in_change {
-            true => Command::Event(Box::new(NewEvent { note, path, change: Some(change) })),
-            false => change,
+        if self.is_in_change {
+            Command::Event(Box::new(NewEvent { note, path, change: Some(change) }))
+        } else {
+            change
         }
     }
 }

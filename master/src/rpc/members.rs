@@ -94,9 +94,10 @@ impl Rpc {
         let silent =
             |error| refused(format!("no master of this cluster answers at {addr} ({error}); start it first"));
         let (_, found) = self.master.peers.identify(addr, IDENTIFY_LIMIT).await.map_err(silent)?;
-        match found.id == id {
-            true => mismatch(id, directory, &found).map_or(Ok(found), |why| Err(refused(why))),
-            false => Err(refused(format!("the master at {addr} is {}, not {id}", found.id))),
+        if found.id == id {
+            mismatch(id, directory, &found).map_or(Ok(found), |why| Err(refused(why)))
+        } else {
+            Err(refused(format!("the master at {addr} is {}, not {id}", found.id)))
         }
     }
 
@@ -209,9 +210,10 @@ impl Rpc {
     async fn leave_group(&self, id: u64, force: bool) -> Result<(), Refusal> {
         self.wait_until(|members| members.can_remove(id, force)).await?;
         let ids = BTreeSet::from([id]);
-        match self.leader.members().is_some_and(|members| members.can_be_dropped(id)) {
-            true => self.change(ChangeMembers::RemoveNodes(ids), true).await,
-            false => self.change(ChangeMembers::RemoveVoters(ids), false).await,
+        if self.leader.members().is_some_and(|members| members.can_be_dropped(id)) {
+            self.change(ChangeMembers::RemoveNodes(ids), true).await
+        } else {
+            self.change(ChangeMembers::RemoveVoters(ids), false).await
         }
     }
 

@@ -38,9 +38,10 @@ impl Master {
     pub async fn record(&self, note: Note, term: Option<u64>) {
         let before = self.leader.state().events().last_number();
         let command = Command::Event(Box::new(NewEvent { note: note.clone(), path: None, change: None }));
-        match self.keeps_events() && self.leader.propose(command, term).await.is_ok() {
-            true => self.event_log.log_after(before, self.leader.state().events()),
-            false => log(&note),
+        if self.keeps_events() && self.leader.propose(command, term).await.is_ok() {
+            self.event_log.log_after(before, self.leader.state().events())
+        } else {
+            log(&note)
         }
     }
 

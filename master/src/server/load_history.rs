@@ -88,9 +88,10 @@ impl LoadHistories {
         let mut ages: Vec<u64> =
             stores.values().flat_map(|samples| due(samples).map(|(age, _)| age)).collect();
         // All stores end at the same age, so that the next request can continue there.
-        let end = match ages.len() > FIGURES_SAMPLES_MAX {
-            true => *ages.select_nth_unstable(FIGURES_SAMPLES_MAX).1,
-            false => u64::MAX,
+        let end = if ages.len() > FIGURES_SAMPLES_MAX {
+            *ages.select_nth_unstable(FIGURES_SAMPLES_MAX).1
+        } else {
+            u64::MAX
         };
         let sent = |samples| {
             let sent = due(samples).take_while(|(age, _)| *age < end);

@@ -178,16 +178,17 @@ async fn record(master: &Master, answers: &[(u64, Conn, MasterIdentity)], own_ad
     }
     if let Some(node) = members.get(&master.id) {
         // The recorded address may be another name for the one that this master listens on.
-        let reached = match node.addr == own.listen {
-            true => Reached::Itself,
-            false => match master.peers.identify(&node.addr, POLL_INTERVAL).await {
+        let reached = if node.addr == own.listen {
+            Reached::Itself
+        } else {
+            match master.peers.identify(&node.addr, POLL_INTERVAL).await {
                 Ok((_, found)) if found.id == own.id && found.directory == own.directory => Reached::Itself,
                 Ok(_) => Reached::Another,
                 Err(NetError::Refused { refusal, .. }) if refusal.code == Code::WrongCluster => {
                     Reached::Another
                 }
                 Err(_) => Reached::Nobody,
-            },
+            }
         };
         let addr = if own_address.has_moved(reached) { &own.listen } else { &node.addr };
         compare(master.id, addr, own.directory);

@@ -58,9 +58,10 @@ impl ReadDispatcher {
 
     /// Answers a read, on this thread if that needs neither a disk nor a server.
     pub fn answer(self: &Arc<ReadDispatcher>, wanted: ReadRequest, reply: PendingReply) {
-        let quick = match wanted.size > INLINE_BYTES_MAX {
-            true => Err((reply, LocalRead::Not)),
-            false => self.read_local(wanted, Uncached::Leave, reply),
+        let quick = if wanted.size > INLINE_BYTES_MAX {
+            Err((reply, LocalRead::Not))
+        } else {
+            self.read_local(wanted, Uncached::Leave, reply)
         };
         match quick {
             Ok(()) => {}

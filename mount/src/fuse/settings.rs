@@ -71,9 +71,10 @@ impl Settings {
         let (mode, drops) = (flags & libc::O_ACCMODE, self.direct_io_invalidates);
         let is_direct = flags & libc::O_APPEND != 0
             || drops && (is_new && mode == libc::O_WRONLY || flags & libc::O_DIRECT != 0);
-        match self.cache == Cache::Strict || mode != libc::O_RDONLY && is_direct {
-            true => FopenFlags::FOPEN_KEEP_CACHE | FopenFlags::FOPEN_DIRECT_IO,
-            false => FopenFlags::FOPEN_KEEP_CACHE,
+        if self.cache == Cache::Strict || mode != libc::O_RDONLY && is_direct {
+            FopenFlags::FOPEN_KEEP_CACHE | FopenFlags::FOPEN_DIRECT_IO
+        } else {
+            FopenFlags::FOPEN_KEEP_CACHE
         }
     }
 }

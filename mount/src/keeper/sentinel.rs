@@ -30,9 +30,10 @@ impl Sentinel {
         let mut shell = Command::new("/bin/sh");
         shell.args(["-c", SCRIPT, "fuse-sentinel"]).env_clear().current_dir("/").process_group(0);
         let status = shell.stdin(ended).stdout(open_abort_file(number)?).stderr(Stdio::null()).status()?;
-        match status.success() {
-            true => Ok(Sentinel { _alive: alive }),
-            false => Err(io::Error::other(format!("/bin/sh has ended with {status}"))),
+        if status.success() {
+            Ok(Sentinel { _alive: alive })
+        } else {
+            Err(io::Error::other(format!("/bin/sh has ended with {status}")))
         }
     }
 }

@@ -370,9 +370,10 @@ impl LockTable {
             && let Some(held) = file.owners.get_mut(&owner)
         {
             held.unlock(first, last);
-            match held.ranges.is_empty() {
-                true => drop(file.owners.remove(&owner)),
-                false => held.save(&self.journal, target, owner),
+            if held.ranges.is_empty() {
+                drop(file.owners.remove(&owner))
+            } else {
+                held.save(&self.journal, target, owner)
             }
             file.used = Instant::now();
         }

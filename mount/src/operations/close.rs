@@ -35,10 +35,7 @@ impl Mount {
             let flushed = checked.and(mount.flush(id, known).await);
             // A close releases all `fcntl` locks of its process on the file, whichever handle they were
             // requested through.
-            let unlocked = match locked {
-                true => mount.locks.unlock(target, owner, 0, u64::MAX).await,
-                false => Ok(()),
-            };
+            let unlocked = if locked { mount.locks.unlock(target, owner, 0, u64::MAX).await } else { Ok(()) };
             flushed.and(unlocked)
         })
     }
@@ -56,9 +53,10 @@ impl Mount {
         }
         let has_locks = || self.locks.table().has_lock_through(id, handle.0);
         let is_delayed = !has_locks() && self.pending.has_unsent_name(id);
-        let is_done = match is_delayed {
-            true => !self.pending.is_written_since_close(id) || self.try_close_delayed(id),
-            false => self.closes_clean(id, KnownErrors::ALL) && !has_locks(),
+        let is_done = if is_delayed {
+            !self.pending.is_written_since_close(id) || self.try_close_delayed(id)
+        } else {
+            self.closes_clean(id, KnownErrors::ALL) && !has_locks()
         };
         if is_done {
             self.close(id, handle);
@@ -67,10 +65,11 @@ impl Mount {
         let mount = self.clone();
         Some(async move {
             if is_delayed {
-                let flushed = match mount.pending.is_written_since_close(id) {
-                    true => mount.flush(id, KnownErrors::ALL).await,
+                let flushed = if mount.pending.is_written_since_close(id) {
+                    mount.flush(id, KnownErrors::ALL).await
+                } else {
                     // The file's data is already being flushed in the background.
-                    false => Ok(()),
+                    Ok(())
                 };
                 mount.close(id, handle);
                 return flushed;

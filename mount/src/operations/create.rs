@@ -137,11 +137,12 @@ impl Mount {
     async fn make_empty(&self, path: &[u8], mode: u32, owner: Owner) -> client::Result<ExactStat> {
         let chunk = self.handles.expects_data();
         let made = unless_killed(self.client.make_file(path.to_vec(), mode, owner, chunk)).await;
-        match chunk && is_refused(&made, &[Code::NoServers, Code::QuotaExceeded]) {
+        if chunk && is_refused(&made, &[Code::NoServers, Code::QuotaExceeded]) {
             // An empty file needs no space. The first write requests a chunk, and fails if there is no space
             // for it.
-            true => unless_killed(self.client.make_file(path.to_vec(), mode, owner, false)).await,
-            false => made,
+            unless_killed(self.client.make_file(path.to_vec(), mode, owner, false)).await
+        } else {
+            made
         }
     }
 }

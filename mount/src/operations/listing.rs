@@ -27,15 +27,17 @@ impl Mount {
         position: u64,
     ) -> Outcome<Vec<ListedEntry>> {
         let (requested_at, since) = (Instant::now(), boot_time());
-        let entries = match self.pending.is_being_removed(directory) {
-            true => listing.entries_as_listed(position).await?,
-            false => listing.entries(position).await?,
+        let entries = if self.pending.is_being_removed(directory) {
+            listing.entries_as_listed(position).await?
+        } else {
+            listing.entries(position).await?
         };
         let until = tokio::time::Instant::now() + LENGTHS_WAIT;
         let listed = |(next, found, is_current): (u64, DirEntry, bool)| async move {
-            let stat = match is_current {
-                true => self.entry(directory, &found, requested_at, until).await,
-                false => KernelAttr::inexact(found.known.attr),
+            let stat = if is_current {
+                self.entry(directory, &found, requested_at, until).await
+            } else {
+                KernelAttr::inexact(found.known.attr)
             };
             ListedEntry { next, name: found.name, stat, is_current }
         };

@@ -11,9 +11,10 @@ impl Mount {
         self.pending.send_deferred(wanted.target.file).await;
         // Flush write-behind: the masters must know the file, and its name must be the same for other
         // clients.
-        match wanted.range.exclusive {
-            true => self.pending.flush_all().await?,
-            false => self.flush_for_reader().await?,
+        if wanted.range.exclusive {
+            self.pending.flush_all().await?
+        } else {
+            self.flush_for_reader().await?
         }
         self.locks.lock(wanted, &|| Box::pin(self.revalidate(wanted.target.file))).await
     }

@@ -52,29 +52,25 @@ impl Mount {
         }
         let (open, began) = (self.handles.get(id), boot_time());
         let mut first = None;
-        let seen = match flags & libc::O_ACCMODE == libc::O_RDONLY {
-            true => {
-                let requested_at = Instant::now();
-                let mut known = self.client.look_up_inode(id).await?;
-                let mut early = None;
-                let will_be_read = flags & libc::O_DIRECT == 0 && self.will_be_read(&known.attr);
-                if will_be_read {
-                    early = self.client.ask_length_and_bytes(&mut known, PREFETCH_BYTES).await;
-                }
-                let seen = self.exact_stat(known.clone(), requested_at).await?;
-                first = early.filter(|_| known.agrees(&seen)).map(FirstRead::Sent);
-                if will_be_read && is_small_and_sealed(&seen.attr) {
-                    first = self.read_ahead(&seen.attr);
-                }
-                seen
+        let seen = if flags & libc::O_ACCMODE == libc::O_RDONLY {
+            let requested_at = Instant::now();
+            let mut known = self.client.look_up_inode(id).await?;
+            let mut early = None;
+            let will_be_read = flags & libc::O_DIRECT == 0 && self.will_be_read(&known.attr);
+            if will_be_read {
+                early = self.client.ask_length_and_bytes(&mut known, PREFETCH_BYTES).await;
             }
-            false => {
-                // Bypass the cache: the space that the quota leaves for the file may have shrunk since the
-                // lookup.
-                let requested_at = Instant::now();
-                self.exact_stat(self.client.lookup_with_length(&inode_path(id), id).await?, requested_at)
-                    .await?
+            let seen = self.exact_stat(known.clone(), requested_at).await?;
+            first = early.filter(|_| known.agrees(&seen)).map(FirstRead::Sent);
+            if will_be_read && is_small_and_sealed(&seen.attr) {
+                first = self.read_ahead(&seen.attr);
             }
+            seen
+        } else {
+            // Bypass the cache: the space that the quota leaves for the file may have shrunk since the
+            // lookup.
+            let requested_at = Instant::now();
+            self.exact_stat(self.client.lookup_with_length(&inode_path(id), id).await?, requested_at).await?
         };
         if seen.attr.kind != FileKind::File {
             return Err(Errno::EINVAL);

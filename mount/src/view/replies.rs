@@ -269,9 +269,10 @@ impl KernelView {
         for ListedEntry { next, name, stat, is_current } in entries {
             let (place, id) = ((directory, name), stat.attr.file);
             self.inodes.count_lookup(id);
-            let (attr, ttls) = match is_current {
-                true => self.prepare_attr(stat.is_exact.then_some(&place), &stat),
-                false => (rejected_attr(&stat.attr), Ttls::default()),
+            let (attr, ttls) = if is_current {
+                self.prepare_attr(stat.is_exact.then_some(&place), &stat)
+            } else {
+                (rejected_attr(&stat.attr), Ttls::default())
             };
             let time = ttls.name.min(ttls.attr);
             if reply.add(attr.ino, next + 2, OsStr::from_bytes(&place.1), &time, &attr, Generation(0)) {

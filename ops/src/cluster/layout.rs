@@ -112,9 +112,10 @@ pub fn init_master(binary: &Path, home: &Path) -> anyhow::Result<()> {
     let mut init = Command::new(binary);
     init.args(["master", "--init", "--config"]).arg(home.join("config.toml"));
     let done = init.output().with_context(|| format!("start {}", binary.display()))?;
-    match done.status.success() {
-        true => Ok(()),
-        false => bail!("{}", String::from_utf8_lossy(&done.stderr).trim().trim_start_matches("cairn: ")),
+    if done.status.success() {
+        Ok(())
+    } else {
+        bail!("{}", String::from_utf8_lossy(&done.stderr).trim().trim_start_matches("cairn: "))
     }
 }
 

@@ -83,9 +83,12 @@ pub(super) fn find(dir: &Path) -> anyhow::Result<Unfinished> {
     for name in directories(dir)? {
         let (config, data) = (dir.join(&name).join("config.toml"), dir.join(&name).join("data"));
         let is_master = name.starts_with('m');
-        let is_begun = |client: &ClientFile| match is_master {
-            true => master::config::Config::read(&config).is_ok_and(|c| c.cluster == client.cluster),
-            false => chunkserver::config::Config::read(&config).is_ok_and(|c| c.masters == client.masters),
+        let is_begun = |client: &ClientFile| {
+            if is_master {
+                master::config::Config::read(&config).is_ok_and(|c| c.cluster == client.cluster)
+            } else {
+                chunkserver::config::Config::read(&config).is_ok_and(|c| c.masters == client.masters)
+            }
         };
         let is_config = config.symlink_metadata().is_ok();
         if is_config && !client.as_ref().is_some_and(is_begun) {

@@ -204,9 +204,10 @@ impl AgingCluster<'_> {
     }
 
     async fn crash(&mut self, name: &str) -> anyhow::Result<()> {
-        match name.starts_with("cs") {
-            true => kill_and_report(&mut self.cluster, name).await?,
-            false => self.cluster.kill(name)?,
+        if name.starts_with("cs") {
+            kill_and_report(&mut self.cluster, name).await?
+        } else {
+            self.cluster.kill(name)?
         }
         self.cluster.start(name)?;
         self.cluster.wait_until_healthy().await.map(drop)

@@ -16,9 +16,10 @@ impl Outcome {
             None => "-".into(),
         };
         let columns: Vec<String> = COLUMNS.iter().map(|kind| cell(kind)).collect();
-        let whole = match self.repair_times.is_empty() {
-            true => "-".into(),
-            false => format!("{:.1}", f64::from(percentiles_ms(&self.repair_times).2 as u32) / 1e3),
+        let whole = if self.repair_times.is_empty() {
+            "-".into()
+        } else {
+            format!("{:.1}", f64::from(percentiles_ms(&self.repair_times).2 as u32) / 1e3)
         };
         let others = self.gaps.keys().filter(|kind| !COLUMNS.contains(kind));
         let others: Vec<String> = others.map(|kind| format!("{kind}: {}", cell(kind))).collect();
@@ -52,9 +53,8 @@ fn markdown_line(cells: &[String]) -> String {
 }
 
 fn csv_line(cells: &[String]) -> String {
-    let quoted = |cell: &String| match cell.contains([',', '"']) {
-        true => format!("\"{}\"", cell.replace('"', "\"\"")),
-        false => cell.clone(),
+    let quoted = |cell: &String| {
+        if cell.contains([',', '"']) { format!("\"{}\"", cell.replace('"', "\"\"")) } else { cell.clone() }
     };
     cells.iter().map(quoted).collect::<Vec<_>>().join(",")
 }

@@ -76,13 +76,14 @@ impl Keys {
         let (now, mut lists) = (Instant::now(), self.list.subscribe());
         self.refresh_requested.notify_one();
         let is_fresh = timeout(UNKNOWN_WAIT_MAX, lists.wait_for(|list| list.fetched_at >= now)).await.is_ok();
-        self.find(id)?.ok_or_else(|| match is_fresh {
-            true => Kind::InvalidAccessKeyId.because(format!(
+        self.find(id)?.ok_or_else(|| {
+            if is_fresh {
+                Kind::InvalidAccessKeyId.because(format!(
                 "this gateway has no S3 key with this ID, which begins with {}; `cairn admin client list` \
                  shows the S3 keys",
                 quoted(&id[..id.floor_char_boundary(SHOWN_BYTES_MAX)])
-            )),
-            false => {
+            ))
+            } else {
                 Kind::ServiceUnavailable.because("the S3 key is not known, and the masters do not answer")
             }
         })

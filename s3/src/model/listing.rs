@@ -71,9 +71,10 @@ impl<'a> Pager<'a> {
         }
         self.after = page.next;
         // Request fewer keys while many share a common prefix, since most would be discarded.
-        self.limit = match last.is_some_and(|last| !is_reserved(&last) && self.skip_common_prefix(&last)) {
-            true => AFTER_GROUP_MIN.max(4 * (self.items.len() - before)),
-            false => usize::MAX,
+        self.limit = if last.is_some_and(|last| !is_reserved(&last) && self.skip_common_prefix(&last)) {
+            AFTER_GROUP_MIN.max(4 * (self.items.len() - before))
+        } else {
+            usize::MAX
         };
     }
 

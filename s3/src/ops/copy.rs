@@ -46,9 +46,10 @@ impl Changes {
 
     /// The attributes of the copy, without the notes about its data.
     fn attributes(&self, call: &Call, from: &Target, source: &Source) -> Result<Attributes> {
-        let mut attributes = match self.replaces_metadata {
-            true => metadata::of_headers(&call.head.headers, call.key())?,
-            false => metadata::of_headers(&metadata::headers(&source.attributes, &from.key), call.key())?,
+        let mut attributes = if self.replaces_metadata {
+            metadata::of_headers(&call.head.headers, call.key())?
+        } else {
+            metadata::of_headers(&metadata::headers(&source.attributes, &from.key), call.key())?
         };
         let tags = self.tags.clone().unwrap_or_else(|| Tags::of_object(&source.attributes));
         Xattr::Tags.add(&mut attributes, tags.to_xattr());
@@ -60,9 +61,10 @@ pub async fn object(call: Call) -> Result<Xml> {
     let (from, commit, changes) = (named_source(&call)?, Commit::of(&call)?, Changes::of(&call)?);
     let key = call.key();
     let is_itself = from.bucket == call.target.bucket && from.key == key && !key.ends_with('/');
-    let (info, attributes) = match is_itself && changes.algorithm.is_none() {
-        true => onto_itself(&call, &commit, &changes).await?,
-        false => with_data(&call, &from, &commit, &changes).await?,
+    let (info, attributes) = if is_itself && changes.algorithm.is_none() {
+        onto_itself(&call, &commit, &changes).await?
+    } else {
+        with_data(&call, &from, &commit, &changes).await?
     };
     let mut xml = Xml::new("CopyObjectResult");
     xml.text("LastModified", time::iso(info.mtime_ns)).text("ETag", etag(key, &info));
@@ -160,11 +162,11 @@ fn named_source(call: &Call) -> Result<Target> {
 
 async fn open(call: &Call, from: &Target, needs_data: bool) -> Result<Source> {
     let source = Source::open(call, from, needs_data).await?;
-    match is_modified(&call.head, "x-amz-copy-source-", &etag(&from.key, &source.info), source.info.mtime_ns)?
-    {
-        true => Ok(source),
-        false => Err(failed("x-amz-copy-source-if-none-match or -if-modified-since")),
+    let etag = etag(&from.key, &source.info);
+    if !is_modified(&call.head, "x-amz-copy-source-", &etag, source.info.mtime_ns)? {
+        return Err(failed("x-amz-copy-source-if-none-match or -if-modified-since"));
     }
+    Ok(source)
 }
 
 async fn stage(call: &Call, source: &Source, range: Range<u64>) -> Result<Option<Staged>> {

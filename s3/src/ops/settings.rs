@@ -136,9 +136,10 @@ pub(super) async fn put(call: Call, body: &mut RawBody) -> Result<Answer> {
         return if is_true { Ok(Answer::ok()) } else { Err(not_implemented(ENCRYPTION)) };
     }
     // A client that makes an object private must not be told that it has succeeded while the object is public.
-    match asks_for_public_acl(&call.head, &document)? == has_public_acl(&call).await? {
-        true => Ok(Answer::ok()),
-        false => Err(not_implemented(ACLS)),
+    if asks_for_public_acl(&call.head, &document)? == has_public_acl(&call).await? {
+        Ok(Answer::ok())
+    } else {
+        Err(not_implemented(ACLS))
     }
 }
 

@@ -25,9 +25,10 @@ pub struct Source {
 impl Source {
     pub async fn open(call: &Call, target: &Target, needs_data: bool) -> Result<Source> {
         let (bucket, key) = (call.bucket_named(&target.bucket), &target.key);
-        let found = match needs_data {
-            true => bucket.get(key.as_bytes()).await.map(|(object, reader)| (object, Some(reader))),
-            false => bucket.stat(key.as_bytes()).await.map(|object| (object, None)),
+        let found = if needs_data {
+            bucket.get(key.as_bytes()).await.map(|(object, reader)| (object, Some(reader)))
+        } else {
+            bucket.stat(key.as_bytes()).await.map(|object| (object, None))
         };
         let (Object { info, attributes, .. }, reader) = found.map_err(|error| lookup_error(error, key))?;
         let (target, counts) = (target.clone(), call.shared.counts.clone());

@@ -145,9 +145,10 @@ pub(super) async fn create(call: Call) -> Result<Answer> {
 
 pub(super) async fn abort(call: Call) -> Result<Answer> {
     let upload = Upload::open(&call).await?;
-    let ended = match call.shared.trash {
-        true => call.unrestricted_bucket().discard_upload(&upload.id).await,
-        false => call.unrestricted_bucket().delete_one(Deletion::Upload(upload.id.into())).await,
+    let ended = if call.shared.trash {
+        call.unrestricted_bucket().discard_upload(&upload.id).await
+    } else {
+        call.unrestricted_bucket().delete_one(Deletion::Upload(upload.id.into())).await
     };
     ended.map_err(Error::of_change)?;
     Ok(Answer::no_content())

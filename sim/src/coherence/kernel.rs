@@ -70,9 +70,10 @@ impl Kernel {
             return false;
         }
         lock.queue.pop_front();
-        match is_exclusive {
-            true => lock.is_exclusive = true,
-            false => lock.readers += 1,
+        if is_exclusive {
+            lock.is_exclusive = true
+        } else {
+            lock.readers += 1
         }
         true
     }
@@ -80,10 +81,7 @@ impl Kernel {
     pub fn unlock(&self, directory: FileId) {
         let mut locks = self.locks.borrow_mut();
         let lock = locks.get_mut(&directory).expect("it is locked");
-        match lock.is_exclusive {
-            true => lock.is_exclusive = false,
-            false => lock.readers -= 1,
-        }
+        if lock.is_exclusive { lock.is_exclusive = false } else { lock.readers -= 1 }
     }
 
     /// Caches attributes, unless they were invalidated after the sequence number `requested`.

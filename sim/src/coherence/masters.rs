@@ -194,10 +194,8 @@ impl World {
                     return None;
                 }
                 was_healthy &= masters.quorum_lost_at.is_none();
-                let concerned = match masters.state.is_answered(request) {
-                    true => vec![],
-                    false => masters.state.places(&mutation),
-                };
+                let concerned =
+                    if masters.state.is_answered(request) { vec![] } else { masters.state.places(&mutation) };
                 let state = &masters.state;
                 let is_harmless = || state.is_harmless(&command);
                 match masters.caches.advance(now, number, state, concerned.clone(), is_harmless) {

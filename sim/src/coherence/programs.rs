@@ -74,9 +74,10 @@ async fn disturb_mounts(world: Rc<World>) {
         world.add_trace(|| {
             format!("mount {process} until {}: stopped or cut off: {is_stopped}", until.0 / 1_000_000)
         });
-        match is_stopped {
-            true => world.tasks.pause(process, until),
-            false => _ = world.partitioned_until.borrow_mut().insert(process, until),
+        if is_stopped {
+            world.tasks.pause(process, until)
+        } else {
+            _ = world.partitioned_until.borrow_mut().insert(process, until)
         }
     }
 }

@@ -121,9 +121,10 @@ impl World {
     /// The length that `stat` returns. `read` and `SEEK_END` refresh the attributes likewise, but then use
     /// the kernel's length.
     pub async fn stat(&self) -> u64 {
-        match self.kernel.has_attributes.get() {
-            true => self.kernel.length(),
-            false => self.refresh_attributes(self.on_getattr()).await,
+        if self.kernel.has_attributes.get() {
+            self.kernel.length()
+        } else {
+            self.refresh_attributes(self.on_getattr()).await
         }
     }
 

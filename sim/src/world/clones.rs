@@ -91,11 +91,10 @@ impl World {
 
     /// Gives up a clone, because the client has waited long enough.
     pub(super) fn give_up_clone(&mut self, number: u64) {
-        match self.has_leader() {
-            true => self.end_clone(number, None),
-            false => {
-                self.schedule(self.now + Span::from_ms(TIMEOUT_MS.start), Event::CloneTimeout { number })
-            }
+        if self.has_leader() {
+            self.end_clone(number, None)
+        } else {
+            self.schedule(self.now + Span::from_ms(TIMEOUT_MS.start), Event::CloneTimeout { number })
         }
     }
 

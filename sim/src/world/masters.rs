@@ -231,9 +231,10 @@ impl World {
         let answer = |input| Event::Step { store: n, incarnation, input: Box::new(input) };
         if self.plan.options.late_answers && self.rng.random_bool(LATE_REPLY_CHANCE) {
             let late = self.now + Span(self.rng.random_range(LATE_DELAY_NS));
-            return match late.since(since) > REQUEST_TIMEOUT {
-                true => self.schedule(since + REQUEST_TIMEOUT, answer(ask.unanswered())),
-                false => self.schedule(late, answer(input)),
+            return if late.since(since) > REQUEST_TIMEOUT {
+                self.schedule(since + REQUEST_TIMEOUT, answer(ask.unanswered()))
+            } else {
+                self.schedule(late, answer(input))
             };
         }
         self.schedule_soon(answer(input));

@@ -84,9 +84,10 @@ impl World {
         if purpose == Purpose::Empty {
             // Punching a sealed chunk looks the same to its primary.
             let punches = number % 2 == 1 && is_sealed;
-            let mutation = match punches {
-                true => Mutation::Punch { file, chunks: vec![handle] },
-                false => Mutation::Empty { file, only: Some(handle), chunk: false, near: String::new() },
+            let mutation = if punches {
+                Mutation::Punch { file, chunks: vec![handle] }
+            } else {
+                Mutation::Empty { file, only: Some(handle), chunk: false, near: String::new() }
             };
             match self.remove_data(number, mutation) {
                 MasterReply::AttrAndChunk { .. } | MasterReply::Done => {
@@ -184,10 +185,7 @@ impl World {
         if self.truncations[number].purpose == Purpose::Complete {
             return self.move_to_next_file(number);
         }
-        let left = match self.rng.random_bool(TO_ZERO_CHANCE) {
-            true => 0,
-            false => self.rng.random_range(0..=length),
-        };
+        let left = if self.rng.random_bool(TO_ZERO_CHANCE) { 0 } else { self.rng.random_range(0..=length) };
         let Truncation { handle, file, .. } = self.truncations[number];
         let length = self.length_in_file(handle, self.now).min(left);
         let done = self.remove_data(number, Mutation::Truncate { file, length });

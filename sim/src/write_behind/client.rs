@@ -39,10 +39,8 @@ impl Client {
     pub async fn mutate(&self, mutation: Mutation, limit: Span) -> Result<MasterReply, NoReply> {
         let (world, change) = (&self.world, self.world.tasks.number());
         let deadline = world.tasks.monotonic_now() + limit;
-        let mut attempts = match world.plan.forgets {
-            true => Attempts::within(RETRY_WINDOW),
-            false => Attempts::of_change(),
-        };
+        let mut attempts =
+            if world.plan.forgets { Attempts::within(RETRY_WINDOW) } else { Attempts::of_change() };
         loop {
             let request = self.begin(change);
             let lowest = self.requests.borrow().ticket(request).lowest;

@@ -82,9 +82,10 @@ impl World {
             let Command::Mutate { mutation, .. } = command else { return false };
             matches!(mutation, Mutation::Delegation(DelegationRequest::Delegate { .. }))
         };
-        match delegate(&entry.command) {
-            true => _ = masters.before_delegated.get_or_insert_with(|| masters.state.clone()),
-            false => masters.before_delegated = None,
+        if delegate(&entry.command) {
+            _ = masters.before_delegated.get_or_insert_with(|| masters.state.clone())
+        } else {
+            masters.before_delegated = None
         }
         masters.state.apply(&entry)
     }

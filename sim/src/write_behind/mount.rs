@@ -298,9 +298,10 @@ impl Mount {
 
     /// Waits until the masters have all changes to these inodes.
     pub async fn flush_for(&self, inodes: &[FileId]) -> Outcome<()> {
-        match inodes.iter().any(|inode| self.core.borrow().is_pending(*inode)) {
-            true => self.send_all().await,
-            false => self.check(),
+        if inodes.iter().any(|inode| self.core.borrow().is_pending(*inode)) {
+            self.send_all().await
+        } else {
+            self.check()
         }
     }
 

@@ -230,10 +230,8 @@ async fn keep_mounted(world: Rc<World>, plan: Rc<Plan>, own: FileId) {
             tasks.spawn(mount.process, program().look(programs.clone()));
         }
         let work = world.plan.work;
-        let crash = match tasks.chance(world.plan.crashes) {
-            true => Time(tasks.random(0..work.0)),
-            false => Time::NEVER,
-        };
+        let crash =
+            if tasks.chance(world.plan.crashes) { Time(tasks.random(0..work.0)) } else { Time::NEVER };
         let mut pause = Time(tasks.random(0..2 * work.0));
         let mut is_lost = false;
         while programs.left.get() > 0 {
@@ -284,24 +282,21 @@ async fn disturb(world: Rc<World>) {
             // Each new leader would give mounts ten more minutes to return their directories.
             continue;
         }
-        match tasks.chance(0.5) {
-            true => {
-                let ms = tasks.random(1..1500);
-                let are_lost = tasks.chance(0.2);
-                world.add_trace(|| format!("no leader for {ms} ms, all masters are lost: {are_lost}"));
-                world.election(ms);
-                if are_lost {
-                    // A manual recovery takes longer than the mounts' delegation leases last.
-                    world.election(2 * DELEGATION_SILENT_MS);
-                    tasks.sleep_ms(2 * DELEGATION_SILENT_MS - 1).await;
-                    world.lose_masters(ms);
-                }
+        if tasks.chance(0.5) {
+            let ms = tasks.random(1..1500);
+            let are_lost = tasks.chance(0.2);
+            world.add_trace(|| format!("no leader for {ms} ms, all masters are lost: {are_lost}"));
+            world.election(ms);
+            if are_lost {
+                // A manual recovery takes longer than the mounts' delegation leases last.
+                world.election(2 * DELEGATION_SILENT_MS);
+                tasks.sleep_ms(2 * DELEGATION_SILENT_MS - 1).await;
+                world.lose_masters(ms);
             }
-            false => {
-                world.losses.set(0.1);
-                tasks.sleep_ms(tasks.random(100..2000)).await;
-                world.losses.set(0.002);
-            }
+        } else {
+            world.losses.set(0.1);
+            tasks.sleep_ms(tasks.random(100..2000)).await;
+            world.losses.set(0.002);
         }
     }
 }

@@ -117,9 +117,10 @@ impl Scheduler {
     /// Waits until this time, or until `wake`.
     pub fn wait(&self, until: Time) -> impl Future<Output = ()> + '_ {
         let mut has_waited = false;
-        poll_fn(move |_| match std::mem::replace(&mut has_waited, true) {
-            true => Poll::Ready(()),
-            false => {
+        poll_fn(move |_| {
+            if std::mem::replace(&mut has_waited, true) {
+                Poll::Ready(())
+            } else {
                 self.resume_at.set(until);
                 Poll::Pending
             }

@@ -172,12 +172,13 @@ pub fn at_rest(cluster: &mut Cluster, directories: &[String]) {
     }
     for directory in directories {
         let handle = cluster.state.next_chunk();
-        match cluster.add_file(directory, 0) {
-            true => cluster.delete(handle),
-            false => assert!(
+        if cluster.add_file(directory, 0) {
+            cluster.delete(handle)
+        } else {
+            assert!(
                 has(&["SPACE_FULL", "SERVERS_FEW", "SPACE_LOW"]),
                 "{directory} is full, and health reports {codes:?}"
-            ),
+            )
         }
     }
 }

@@ -750,9 +750,10 @@ fn case_f_a_log_that_was_recycled_past_the_checkpoint_is_refused() {
                 }
                 // Writes of its own chunks fill at most half of the ring, and those of other primaries all of
                 // it.
-                match upto <= ring / 2 {
-                    true => one.write(i % 3 + 1, Some(0), &bytes(i, len)),
-                    false => one.apply(&bytes(i, len)),
+                if upto <= ring / 2 {
+                    one.write(i % 3 + 1, Some(0), &bytes(i, len))
+                } else {
+                    one.apply(&bytes(i, len))
                 }
             }
         };

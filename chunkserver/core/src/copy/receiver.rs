@@ -245,9 +245,10 @@ impl IncomingCopies {
                 upkeep.scrub.read_soon(handle);
             }
         }
-        let since = match Mutant::CopyFromTail.on() {
-            true => chunks.get(handle).map_or(Serial(0), |old| old.state.last_point().1),
-            false => state.committed(),
+        let since = if Mutant::CopyFromTail.on() {
+            chunks.get(handle).map_or(Serial(0), |old| old.state.last_point().1)
+        } else {
+            state.committed()
         };
         let incoming = IncomingCopy {
             id,

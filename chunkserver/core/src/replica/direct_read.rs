@@ -24,9 +24,10 @@ impl ReplicaMut<'_> {
         let Some(request) = self.may_serve(request, cx) else { return };
         let Some(extents) = self.stable_extents(&request) else { return cx.refuse(&request, Code::Busy) };
         let missing = extents.iter().flat_map(|e| cx.store.missing_pages(e)).collect::<Vec<_>>();
-        match missing.is_empty() {
-            true => self.send_locations(&request, extents, cx),
-            false => cx.load_pages(missing, request),
+        if missing.is_empty() {
+            self.send_locations(&request, extents, cx)
+        } else {
+            cx.load_pages(missing, request)
         }
     }
 

@@ -44,9 +44,10 @@ impl ReplicaMut<'_> {
     /// Returns the exact length of the chunk and its state on this store.
     pub fn stat(&mut self, request: ClientRequest, cx: &mut Context) {
         let Some(request) = self.may_serve(request, cx) else { return };
-        match self.chunk.config().primary != cx.id || self.has_all_acked_writes() {
-            true => self.chunk.stat_now(&request, cx),
-            false => self.when_authoritative(request, cx, Chunk::stat_now),
+        if self.chunk.config().primary != cx.id || self.has_all_acked_writes() {
+            self.chunk.stat_now(&request, cx)
+        } else {
+            self.when_authoritative(request, cx, Chunk::stat_now)
         }
     }
 
@@ -93,9 +94,12 @@ impl ReplicaMut<'_> {
         cx: &mut Context,
         answer: fn(&Chunk, &ClientRequest, &mut Context),
     ) {
-        self.as_primary(request, cx, |primary, chunk, request, cx| match primary.is_authoritative(chunk) {
-            true => answer(chunk, &request, cx),
-            false => chunk.park(request, cx),
+        self.as_primary(request, cx, |primary, chunk, request, cx| {
+            if primary.is_authoritative(chunk) {
+                answer(chunk, &request, cx)
+            } else {
+                chunk.park(request, cx)
+            }
         });
     }
 
@@ -129,9 +133,10 @@ impl ReplicaMut<'_> {
         {
             return;
         }
-        match primary == cx.id {
-            true => chunk.query_masters(QueryKind::Takeover { epoch }, cx),
-            false => chunk.request_commit_point(primary, epoch, cx.store.next_nonce(), cx),
+        if primary == cx.id {
+            chunk.query_masters(QueryKind::Takeover { epoch }, cx)
+        } else {
+            chunk.request_commit_point(primary, epoch, cx.store.next_nonce(), cx)
         }
     }
 }

@@ -86,9 +86,10 @@ impl ChunkMut<'_> {
         if serial.0 < expected {
             // The primary has sent a queued write again. If its data is being fetched, the request may be
             // lost. If the data or the space for it was missing, it may be available now.
-            match self.is_fetching() {
-                true => self.retry_fetch_if_late(cx),
-                false => self.append_queued(cx),
+            if self.is_fetching() {
+                self.retry_fetch_if_late(cx)
+            } else {
+                self.append_queued(cx)
             }
             return Ok(());
         }

@@ -38,9 +38,10 @@ impl RecordedPosition {
             Err(Some(refusal)) if refusal.code == Code::BadBody => 0,
             _ => return Comparison::Unanswered,
         };
-        match position < self.0 && !Mutant::OldImageServes.on() {
-            true => Comparison::Behind(self.0),
-            false => Comparison::Complete,
+        if position < self.0 && !Mutant::OldImageServes.on() {
+            Comparison::Behind(self.0)
+        } else {
+            Comparison::Complete
         }
     }
 

@@ -173,9 +173,10 @@ impl Lease {
             || !fences.is_empty()
             || removals.iter().any(|removal| !removal.discard)
             || session_ms == 0 && !removals.is_empty();
-        let next_heartbeat = match is_awaited {
-            true => Some(Span(0)),
-            false => (!repairs.is_empty() || !jobs.is_empty()).then_some(Span::from_ms(HEARTBEAT_COPYING_MS)),
+        let next_heartbeat = if is_awaited {
+            Some(Span(0))
+        } else {
+            (!repairs.is_empty() || !jobs.is_empty()).then_some(Span::from_ms(HEARTBEAT_COPYING_MS))
         };
         let length = Span(Span::from_ms(session_ms).0 / 100 * (100 - DRIFT_PERCENT));
         let until = sent + length;

@@ -249,10 +249,11 @@ impl Alloc {
     }
 
     fn take_outside_victims(&mut self, count: u32, is_full: bool) -> Option<Blocks> {
-        let (short, there_are) = match is_full {
+        let (short, there_are) = if is_full {
             // The store is full, so keep the runs that can hold a whole fragment for large writes.
-            true => (PIECE_BLOCKS, self.short_blocks >= u64::from(count)),
-            false => (LONG_RUN_BLOCKS, self.is_scattered()),
+            (PIECE_BLOCKS, self.short_blocks >= u64::from(count))
+        } else {
+            (LONG_RUN_BLOCKS, self.is_scattered())
         };
         if count < short
             && there_are
@@ -439,9 +440,10 @@ mod tests {
             let mut alloc = alloc();
             let mut held = vec![];
             for (which, count) in ops {
-                match held.len() > which as usize && which % 3 == 0 {
-                    true => alloc.free(held.swap_remove(which as usize)),
-                    false => held.extend(alloc.take(count.min(LONG_RUN_BLOCKS), which % 2 == 0)),
+                if held.len() > which as usize && which % 3 == 0 {
+                    alloc.free(held.swap_remove(which as usize))
+                } else {
+                    held.extend(alloc.take(count.min(LONG_RUN_BLOCKS), which % 2 == 0))
                 }
                 let runs = || alloc.free.iter().flat_map(|runs| runs.values());
                 let sum = |least: u32| runs().filter(|c| **c >= least).map(|c| u64::from(*c)).sum::<u64>();

@@ -324,9 +324,12 @@ impl Page {
 
     /// The higher version of a pair, unless a copy is damaged or the page was never written.
     pub(super) fn version_of_intact(pair: &[u8], number: u32) -> Option<u64> {
-        let version = |copy: &[u8]| match copy.iter().all(|b| *b == 0) {
-            true => Some(0),
-            false => Page::decode(copy).filter(|p| p.number == number).map(|p| p.version),
+        let version = |copy: &[u8]| {
+            if copy.iter().all(|b| *b == 0) {
+                Some(0)
+            } else {
+                Page::decode(copy).filter(|p| p.number == number).map(|p| p.version)
+            }
         };
         let (a, b) = (version(&pair[..BLOCK_BYTES])?, version(&pair[BLOCK_BYTES..])?);
         // Only at version 1 is the page's other copy still all zeros. Otherwise zeros mean damage, such as a

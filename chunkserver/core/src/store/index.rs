@@ -257,9 +257,10 @@ impl Extents {
         let first = self.leaves.partition_point(|leaf| end_of(leaf) < end);
         let (mut kept, mut freed) = (vec![], Freed::default());
         for old in self.leaves.drain(first..).flatten() {
-            let head = match old.end() <= end {
-                true => Some(old.clone()),
-                false => (old.offset < end).then(|| old.head(end - old.offset)),
+            let head = if old.end() <= end {
+                Some(old.clone())
+            } else {
+                (old.offset < end).then(|| old.head(end - old.offset))
             };
             collect_freed(&old, head.as_ref(), None, &mut freed);
             kept.extend(head);

@@ -292,10 +292,7 @@ impl Store {
     /// Queues a record for whose durability nobody waits; it is written with a later one. In a full store it
     /// is written at once, because writers may wait for the blocks that it frees.
     pub fn record_later(&mut self, record: &Record, ticket: OnDurable, now: Time) {
-        match self.is_full() {
-            true => self.log.push(record, ticket),
-            false => self.log.push_later(record, ticket, now),
-        }
+        if self.is_full() { self.log.push(record, ticket) } else { self.log.push_later(record, ticket, now) }
     }
 
     /// Free bytes without the reserve for admitted writes. The reserve is kept from the first segment on: it

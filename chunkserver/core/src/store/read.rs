@@ -169,10 +169,11 @@ fn verify_and_slice(extent: &Extent, run: Bytes, crcs: &[u32]) -> Result<(Piece,
     }
     let bytes = run.slice(from..to);
     let aligned = from.is_multiple_of(BLOCK_BYTES) && (to.is_multiple_of(BLOCK_BYTES) || to == run.len());
-    let piece = match aligned {
+    let piece = if aligned {
         // Keep the stored checksums, so that the data stays protected end to end.
-        true => Piece { len: extent.len, crcs: crcs[first..last].to_vec() },
-        false => Piece::of(&bytes),
+        Piece { len: extent.len, crcs: crcs[first..last].to_vec() }
+    } else {
+        Piece::of(&bytes)
     };
     Ok((piece, bytes))
 }

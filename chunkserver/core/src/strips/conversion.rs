@@ -185,10 +185,11 @@ impl Conversion {
             return;
         }
         let Ok(parts) = result else {
-            match env.cx.lists.corrupt.contains(&self.handle) {
-                true => self.phase = Phase::Failed(JobFailure::Damaged),
+            if env.cx.lists.corrupt.contains(&self.handle) {
+                self.phase = Phase::Failed(JobFailure::Damaged)
+            } else {
                 // Retry, since the disk may only be slow.
-                false => *row = RowRead::At(env.cx.now + Span::from_ms(POLL_MS)),
+                *row = RowRead::At(env.cx.now + Span::from_ms(POLL_MS))
             }
             return self.advance(env);
         };

@@ -58,9 +58,10 @@ impl Memberships {
             return false;
         }
         let is_member = config.stores.contains(&cx.id);
-        match is_member {
-            true => self.configs.insert(handle, config),
-            false => self.configs.remove(&handle),
+        if is_member {
+            self.configs.insert(handle, config)
+        } else {
+            self.configs.remove(&handle)
         };
         is_member
     }
@@ -130,9 +131,10 @@ impl Memberships {
         let Some(config) = self.get(handle, Epoch(0), cx) else {
             return waiting.iter().for_each(|request| cx.refuse(request, Code::Reconfiguring));
         };
-        let kind = match waiting.iter().any(|request| matches!(request.msg, ClientChunk::Write { .. })) {
-            true => QueryKind::Uncode { epoch: config.epoch },
-            false => QueryKind::ConfirmCoded,
+        let kind = if waiting.iter().any(|request| matches!(request.msg, ClientChunk::Write { .. })) {
+            QueryKind::Uncode { epoch: config.epoch }
+        } else {
+            QueryKind::ConfirmCoded
         };
         let number = cx.send_query(handle, kind);
         self.queries.insert(handle, PendingQuery { number, waiting, postponed: vec![] });

@@ -165,9 +165,10 @@ impl Checkpoint {
                 mover.stop();
             }
             let may_defragment = !compacts && (is_quiet || mover.defrag.is_load_light(cx.now));
-            match self.requested.take().unwrap_or(may_defragment) {
-                true => mover.begin_defragmentation(chunks, cx),
-                false => mover.defrag.skip(cx.now),
+            if self.requested.take().unwrap_or(may_defragment) {
+                mover.begin_defragmentation(chunks, cx)
+            } else {
+                mover.defrag.skip(cx.now)
             }
             if compacts {
                 mover.begin_compaction();
@@ -353,11 +354,12 @@ impl Checkpoint {
                 let frees_trimmed = mover.trims.on_checkpoint_durable();
                 let frees_victims = mover.compaction.has_pinned_blocks();
                 let free = mover.on_checkpoint_durable(cx.now);
-                match frees_victims || frees_trimmed {
+                if frees_victims || frees_trimmed {
                     // With this record, a copy of the directory is refused if its checkpoints or its log are from
                     // before the moves. It would have other chunks' data under valid checksums.
-                    true => cx.store.record(&Record::needing_checkpoint(sequence - 1), OnDurable::Free(free)),
-                    false => cx.store.free(free),
+                    cx.store.record(&Record::needing_checkpoint(sequence - 1), OnDurable::Free(free))
+                } else {
+                    cx.store.free(free)
                 }
                 self.phase = CheckpointPhase::Idle;
             }

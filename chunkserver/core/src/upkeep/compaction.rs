@@ -194,9 +194,10 @@ impl Compaction {
                 Phase::Surveying(survey) => self.survey(survey, cx),
                 Phase::Scanning(mut round) => {
                     self.next = cx.now + STEP_PAUSE;
-                    match round.holders.scan(chunks, &cx.store.alloc) {
-                        true => Phase::Moving(round),
-                        false => Phase::Scanning(round),
+                    if round.holders.scan(chunks, &cx.store.alloc) {
+                        Phase::Moving(round)
+                    } else {
+                        Phase::Scanning(round)
                     }
                 }
                 Phase::Freeing if !holds_blocks => {
@@ -240,9 +241,10 @@ impl Compaction {
             return None;
         }
         let elapsed_ms = now.since(before.at).0 / Span::from_ms(1).0;
-        let goals = match written_bytes - before.written_bytes > BUSY_BYTES_PER_S * elapsed_ms / 1000 {
-            true => [join_holes(STRANDED_DIVISOR_BUSY), None],
-            false => [join_holes(STRANDED_DIVISOR), empty_segments],
+        let goals = if written_bytes - before.written_bytes > BUSY_BYTES_PER_S * elapsed_ms / 1000 {
+            [join_holes(STRANDED_DIVISOR_BUSY), None]
+        } else {
+            [join_holes(STRANDED_DIVISOR), empty_segments]
         };
         let is_promising = |goal: &Goal| !self.failed_rounds.iter().any(|last| last.would_repeat(*goal, now));
         let goal = goals.into_iter().flatten().find(is_promising)?;

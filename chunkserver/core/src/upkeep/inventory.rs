@@ -146,9 +146,10 @@ impl Inventory {
     /// Chooses the page of the next round after one that has left this many replicas and strips unresolved. Returns the pause before it.
     fn end_round(&mut self, open: usize, next_page: Option<ChunkHandle>, cx: &Context) -> Span {
         let page = &mut self.page;
-        match page.min_unresolved.is_none_or(|least| open < least) {
-            true => (page.min_unresolved, page.idle_rounds) = (Some(open), 0),
-            false => page.idle_rounds += 1,
+        if page.min_unresolved.is_none_or(|least| open < least) {
+            (page.min_unresolved, page.idle_rounds) = (Some(open), 0)
+        } else {
+            page.idle_rounds += 1
         }
         if open > 0 && page.idle_rounds < IDLE_ROUNDS_MAX {
             return Span(0);

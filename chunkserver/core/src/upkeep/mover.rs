@@ -267,12 +267,11 @@ impl Mover {
         if batch.reads_left > 0 {
             return;
         }
-        match batch.relocations.iter().any(|relocation| relocation.crcs.is_some()) {
-            true => cx.store.write_piece(batch.target, batch.take_data(), OnWritten::Moved, &mut cx.out),
-            false => {
-                cx.store.free(vec![batch.target]);
-                self.batch = None;
-            }
+        if batch.relocations.iter().any(|relocation| relocation.crcs.is_some()) {
+            cx.store.write_piece(batch.target, batch.take_data(), OnWritten::Moved, &mut cx.out)
+        } else {
+            cx.store.free(vec![batch.target]);
+            self.batch = None;
         }
     }
 

@@ -99,9 +99,10 @@ fn origin(text: &str) -> Result<String, &'static str> {
 fn domain(text: &str) -> Result<String, &'static str> {
     let is_label =
         |label: &str| !label.is_empty() && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
-    match text.split('.').all(is_label) {
-        true => Ok(text.to_ascii_lowercase()),
-        false => Err("needs the name of a host without a port, such as s3.example.org"),
+    if text.split('.').all(is_label) {
+        Ok(text.to_ascii_lowercase())
+    } else {
+        Err("needs the name of a host without a port, such as s3.example.org")
     }
 }
 

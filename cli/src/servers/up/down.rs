@@ -71,9 +71,10 @@ fn quorum_warning(answers: &BTreeMap<u64, Status>, own: &[u64]) -> Option<String
     }
     let silent = status.masters.iter().filter(|(id, _, votes)| *votes && !answers.contains_key(id));
     let silent: Vec<String> = silent.map(|(id, addr, _)| format!("m{id} at {addr}")).collect();
-    let instead = match silent.is_empty() {
-        true => String::new(),
-        false => format!(". To avoid that, first start {} on its own host", silent.join(", ")),
+    let instead = if silent.is_empty() {
+        String::new()
+    } else {
+        format!(". To avoid that, first start {} on its own host", silent.join(", "))
     };
     Some(format!(
         "this stops the whole cluster until `cairn up` runs here again, because the masters have no majority without \

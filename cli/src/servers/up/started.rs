@@ -125,9 +125,10 @@ impl NewServers {
         let dir = cluster.dir();
         let is_newcomer = |name: &String| {
             let has_run = dir.join(name).join("log.txt").exists();
-            match name.starts_with("cs") {
-                true => host::stores(dir, name).is_empty() && (!has_run || is_reachable(dir)),
-                false => !has_run,
+            if name.starts_with("cs") {
+                host::stores(dir, name).is_empty() && (!has_run || is_reachable(dir))
+            } else {
+                !has_run
             }
         };
         let names = if cluster::is_new(dir) { vec![] } else { cluster.names()? };
@@ -147,9 +148,12 @@ impl NewServers {
                 Some(client) => latest(&client.statuses().await).cloned(),
                 None => None,
             };
-            self.0.retain(|name| match name.starts_with("cs") {
-                true => host::stores(cluster.dir(), name).is_empty(),
-                false => !status.as_ref().is_some_and(|status| has_joined_raft(status, name)),
+            self.0.retain(|name| {
+                if name.starts_with("cs") {
+                    host::stores(cluster.dir(), name).is_empty()
+                } else {
+                    !status.as_ref().is_some_and(|status| has_joined_raft(status, name))
+                }
             });
             let is_late = began.elapsed() > OTHER_HOSTS_TIMEOUT;
             if let Some(name) = self.0.iter().find(|name| is_late || cluster.pid(name).is_none()) {

@@ -178,9 +178,10 @@ fn a_write_gets_its_time_although_a_later_change_is_refused() {
             c.client.set_attr(&path, None, Some(7)).await.unwrap();
             let file = open(&c.client, &path).await;
             file.write(offset, b"x").await.unwrap();
-            match truncates {
-                true => _ = file.truncate(2000, false).await.unwrap_err(),
-                false => file.set_time_by(async { Err::<(), ()>(()) }).await.unwrap_err(),
+            if truncates {
+                _ = file.truncate(2000, false).await.unwrap_err()
+            } else {
+                file.set_time_by(async { Err::<(), ()>(()) }).await.unwrap_err()
             }
             file.report().await.unwrap();
             assert_ne!(c.client.lookup(&path).await.unwrap().mtime_ns, 7, "{truncates}");

@@ -35,9 +35,10 @@ fn after_a_wait_for_a_lock_a_program_sees_that_the_file_was_deleted() {
         assert_eq!(second.metadata().unwrap().nlink(), 1);
         assert_eq!(second.try_lock().unwrap_err().to_string(), fs::TryLockError::WouldBlock.to_string());
         let is_moved = n % 2 == 1;
-        match is_moved {
-            false => fs::remove_file(&here).unwrap(),
-            true => fs::rename(&here, here.with_extension("old")).unwrap(),
+        if is_moved {
+            fs::rename(&here, here.with_extension("old")).unwrap()
+        } else {
+            fs::remove_file(&here).unwrap()
         }
         drop(first);
         second.lock().unwrap();

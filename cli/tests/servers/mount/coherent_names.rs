@@ -109,9 +109,10 @@ fn follow_paths(args: &[&str]) {
             apply(&here);
             let outcome = |result: io::Result<String>| result.map_err(|error| error.kind());
             let found = (outcome(run(&there)), names(&here).ok());
-            let wanted = match exists {
-                true => (Ok(returned.into()), Some(left.iter().map(|name| name.to_string()).collect())),
-                false => (Err(io::ErrorKind::NotFound), None),
+            let wanted = if exists {
+                (Ok(returned.into()), Some(left.iter().map(|name| name.to_string()).collect()))
+            } else {
+                (Err(io::ErrorKind::NotFound), None)
             };
             cases.check(&name, found, wanted);
         }

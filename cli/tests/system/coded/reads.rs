@@ -27,9 +27,10 @@ fn commands_mounts_and_s3_read_while_two_servers_are_dead_or_silent() {
         let what = format!("strips {positions:?}, silent: {are_silent}");
         let names = positions.map(|position| &servers[position]);
         for name in names {
-            match are_silent {
-                true => signal(m.cluster.worker_pid(name).unwrap(), "STOP").unwrap(),
-                false => m.cluster.kill(name).unwrap(),
+            if are_silent {
+                signal(m.cluster.worker_pid(name).unwrap(), "STOP").unwrap()
+            } else {
+                m.cluster.kill(name).unwrap()
             }
         }
         assert!(m.runtime.block_on(m.client.read("/archive/f")).unwrap() == data, "{what}");
@@ -42,9 +43,10 @@ fn commands_mounts_and_s3_read_while_two_servers_are_dead_or_silent() {
         assert!(std::fs::read(mount.point.join("archive/f")).unwrap() == data, "{what}");
         assert!(request(addr, "GET", "/archive/f", "").as_bytes().ends_with(&data), "{what}");
         for name in names {
-            match are_silent {
-                true => signal(m.cluster.worker_pid(name).unwrap(), "CONT").unwrap(),
-                false => m.cluster.start(name).unwrap(),
+            if are_silent {
+                signal(m.cluster.worker_pid(name).unwrap(), "CONT").unwrap()
+            } else {
+                m.cluster.start(name).unwrap()
             }
         }
         m.runtime.block_on(m.cluster.wait_until_healthy()).unwrap();

@@ -96,9 +96,8 @@ impl Scrapes {
 
     /// The metrics that no process has exported, or that should have changed and have not.
     fn missing(&self) -> Vec<&'static str> {
-        let is_well = |name: &&str| match NOT_MOVED.contains(name) {
-            true => self.exported.contains(name),
-            false => self.moved.contains(name),
+        let is_well = |name: &&str| {
+            if NOT_MOVED.contains(name) { self.exported.contains(name) } else { self.moved.contains(name) }
         };
         // This cluster has no S3 gateway and no Kubernetes driver; see `s3_gateway.rs` and `ops/kubernetes/acceptance`.
         let names = METRICS
@@ -111,9 +110,12 @@ impl Scrapes {
 
 /// The addresses at which the servers have their metrics.
 fn servers(c: &MountedCluster) -> Vec<String> {
-    let http = |name: &String| match name.starts_with('m') {
-        true => c.cluster.master_config(name).unwrap().http,
-        false => c.cluster.chunkserver_config(name).unwrap().http,
+    let http = |name: &String| {
+        if name.starts_with('m') {
+            c.cluster.master_config(name).unwrap().http
+        } else {
+            c.cluster.chunkserver_config(name).unwrap().http
+        }
     };
     c.cluster.names().unwrap().iter().map(|name| http(name).expect("each server has a port")).collect()
 }

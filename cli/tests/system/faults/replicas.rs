@@ -339,9 +339,10 @@ fn write_to_a_new_store() -> Result<(), String> {
         });
     }
     let read = read(&c) - before;
-    match read < FILE_BYTES as u64 {
-        true => Ok(()),
-        false => Err(format!("replicas have read {read} bytes from the disk of a primary")),
+    if read < FILE_BYTES as u64 {
+        Ok(())
+    } else {
+        Err(format!("replicas have read {read} bytes from the disk of a primary"))
     }
 }
 

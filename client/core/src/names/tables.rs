@@ -82,14 +82,9 @@ impl Directory {
 
     fn set(&mut self, name: &[u8], entry: NameLookup) {
         // Store no entry if `look_up` gives the same result without it.
-        let is_default = match self.is_listed(name) {
-            true => entry == NameLookup::Absent,
-            false => entry == NameLookup::Unknown,
-        };
-        match is_default {
-            true => _ = self.names.remove(name),
-            false => _ = self.names.insert(name.to_vec(), entry),
-        }
+        let is_default =
+            if self.is_listed(name) { entry == NameLookup::Absent } else { entry == NameLookup::Unknown };
+        if is_default { _ = self.names.remove(name) } else { _ = self.names.insert(name.to_vec(), entry) }
     }
 }
 

@@ -167,10 +167,11 @@ impl Tables {
             }
         }
         let above = self.nodes.get(&directory).map(|node| node.directory);
-        match above.is_some_and(|above| above != directory && self.directories.contains_key(&above)) {
+        if above.is_some_and(|above| above != directory && self.directories.contains_key(&above)) {
             // The parent stays delegated, and still needs the inode.
-            true => self.forget_attr(directory),
-            false => drop(self.nodes.remove(&directory)),
+            self.forget_attr(directory)
+        } else {
+            drop(self.nodes.remove(&directory))
         }
     }
 
@@ -272,10 +273,7 @@ impl Tables {
     /// Whether a delegated directory is empty, if that is known.
     pub fn is_empty(&self, directory: FileId) -> Option<bool> {
         let entries = &self.directories.get(&directory)?.entries;
-        match entries.values().any(Option::is_some) {
-            true => Some(false),
-            false => entries.is_empty().then_some(true),
-        }
+        if entries.values().any(Option::is_some) { Some(false) } else { entries.is_empty().then_some(true) }
     }
 
     pub fn add_entry(&mut self, place: &Place, attr: Attr, time_ns: i64) {

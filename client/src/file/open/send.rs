@@ -160,9 +160,10 @@ impl OpenFile {
         } else {
             let (file, index) = (self.file, layout.chunks().len() as u32);
             let layouts = &self.client.inner.layouts;
-            let part = match at > layout.len() {
-                true => layouts.add_chunk_at(file, &layout, at, true).await?,
-                false => layouts.add_chunk(file, index, None, true).await?,
+            let part = if at > layout.len() {
+                layouts.add_chunk_at(file, &layout, at, true).await?
+            } else {
+                layouts.add_chunk(file, index, None, true).await?
             };
             if part.config.handle != ChunkHandle::HOLE {
                 state.chunk_bytes = layouts.chunk_bytes(file, part.index, state.chunk_bytes).await;

@@ -166,12 +166,13 @@ impl Handler for Fake {
             cluster.unanswered -= 1;
             return Box::pin(std::future::pending());
         }
-        let reply = match frame.header.kind == Kind::ClientChunk {
-            true => Reply::new(
+        let reply = if frame.header.kind == Kind::ClientChunk {
+            Reply::new(
                 cluster.asked_of_store(common::wire::decode(&frame.body).unwrap(), Epoch(frame.header.epoch)),
                 vec![],
-            ),
-            false => Reply::new(cluster.asked(common::wire::decode(&frame.body).unwrap()), vec![]),
+            )
+        } else {
+            Reply::new(cluster.asked(common::wire::decode(&frame.body).unwrap()), vec![])
         };
         Box::pin(async { reply })
     }

@@ -157,9 +157,10 @@ async fn a_frame_that_its_sender_may_not_send_is_refused_before_its_content_arri
         let conn = conn.expect("it answers");
         let request = ClientChunk::Stat { handle: ChunkHandle(1) };
         let answer = conn.call::<_, ClientChunkReply>(&request, 0, vec![], LIMIT).await;
-        match may_ask {
-            true => drop(answer.expect("it answers")),
-            false => assert_eq!(refusal(answer).code, Code::NoRight),
+        if may_ask {
+            drop(answer.expect("it answers"))
+        } else {
+            assert_eq!(refusal(answer).code, Code::NoRight)
         }
     }
 }

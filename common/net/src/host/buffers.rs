@@ -25,9 +25,10 @@ pub struct Buffer {
 
 impl Buffer {
     pub fn new(len: usize) -> Buffer {
-        let bytes = match (POOLED_BYTES_MIN..=PIECE_BYTES_MAX).contains(&len) {
-            true => POOL.lock().expect("never poisoned").pop().unwrap_or_else(|| vec![0; PIECE_BYTES_MAX]),
-            false => vec![0; len],
+        let bytes = if (POOLED_BYTES_MIN..=PIECE_BYTES_MAX).contains(&len) {
+            POOL.lock().expect("never poisoned").pop().unwrap_or_else(|| vec![0; PIECE_BYTES_MAX])
+        } else {
+            vec![0; len]
         };
         Buffer { bytes, len }
     }
@@ -58,10 +59,7 @@ impl AsRef<[u8]> for Buffer {
 
 impl From<Buffer> for Bytes {
     fn from(mut buffer: Buffer) -> Bytes {
-        match buffer.is_pooled() {
-            true => Bytes::from_owner(buffer),
-            false => take(&mut buffer.bytes).into(),
-        }
+        if buffer.is_pooled() { Bytes::from_owner(buffer) } else { take(&mut buffer.bytes).into() }
     }
 }
 

@@ -101,9 +101,10 @@ fn with_quotes(line: &str) -> Option<String> {
 pub fn check_path(key: &str, typed: &Path, resolved: &Path) -> Result<(), String> {
     let text = typed.to_string_lossy();
     let needs_shell = text.starts_with('~') || text.split('/').any(|name| name.starts_with('$'));
-    match needs_shell && !resolved.exists() {
-        true => Err(format!("{key}: `~` and variables are not expanded in {text:?}. Write the full path")),
-        false => Ok(()),
+    if needs_shell && !resolved.exists() {
+        Err(format!("{key}: `~` and variables are not expanded in {text:?}. Write the full path"))
+    } else {
+        Ok(())
     }
 }
 

@@ -290,9 +290,10 @@ fn bytes_that_were_changed_or_are_no_tls_close_the_connection() {
     assert!(matches!(server.read(100), Err(TlsError::Broken(why)) if why.contains("decrypt")));
 
     for serves in [false, true] {
-        let mut side = match serves {
-            true => Tls::serving(&master).unwrap(),
-            false => Tls::calling(&master, Expected::Master).unwrap(),
+        let mut side = if serves {
+            Tls::serving(&master).unwrap()
+        } else {
+            Tls::calling(&master, Expected::Master).unwrap()
         };
         let mut plain = *b"CRN and the rest of a frame";
         assert!(matches!(side.shake(&mut plain, &mut vec![]), Err(TlsError::Broken(_))));

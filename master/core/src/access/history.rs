@@ -112,9 +112,12 @@ impl Metadata {
             let directory = id.filter(|id| self.tree.is_directory(*id) && self.is_within(by.root, *id));
             directory.is_some_and(|id| self.refuse_with_snapshots(id, path).is_err())
         };
-        let renames = |from: &[u8], to: &[u8]| match has_snapshots(from) {
-            true => cannot("move a directory that has snapshots", others),
-            false => moves(at(from), to),
+        let renames = |from: &[u8], to: &[u8]| {
+            if has_snapshots(from) {
+                cannot("move a directory that has snapshots", others)
+            } else {
+                moves(at(from), to)
+            }
         };
         match mutation {
             Mutation::Snapshot { .. } => cannot("take snapshots, which could displace older ones", others),

@@ -307,9 +307,10 @@ impl Metadata {
     /// stay locked.
     pub(crate) fn limit_unclaim(&self, by: &Limits, change: &mut Mutation, _: &mut Rewrites) -> Answer<()> {
         let Mutation::Unclaim { holder, of, .. } = *change else { return no_right(by.client) };
-        match self.locks.tables().claims.contains_key(&(of, holder)) {
-            true => Ok(()),
-            false => self.limit_inode(by, of.file),
+        if self.locks.tables().claims.contains_key(&(of, holder)) {
+            Ok(())
+        } else {
+            self.limit_inode(by, of.file)
         }
     }
 
@@ -441,9 +442,10 @@ impl Metadata {
         let Mutation::ReportWrites { files } = requested else { return MasterReply::Done };
         let left_out: Vec<FileId> =
             files.iter().map(|report| report.file).filter(|file| !self.is_within(by.root, *file)).collect();
-        match self.rules.has(Feature::BindingAnnouncements) && !left_out.is_empty() {
-            true => MasterReply::Orphans(left_out),
-            false => MasterReply::Done,
+        if self.rules.has(Feature::BindingAnnouncements) && !left_out.is_empty() {
+            MasterReply::Orphans(left_out)
+        } else {
+            MasterReply::Done
         }
     }
 

@@ -129,9 +129,10 @@ impl Metadata {
         let added = |client| Ok(MasterReply::Access(AccessReply::S3KeyAdded(client)));
         let rights = Rights { root: new.root, write: new.write, admin: false };
         if let Some((client, known)) = self.access.s3_keys.iter().find(|(_, known)| known.id == new.id) {
-            return match (&known.name, &known.secret, known.rights) == (&new.name, &new.secret, rights) {
-                true => added(*client),
-                false => refuse(Code::Exists, format!("the S3 key {} has this access key ID", known.name)),
+            return if (&known.name, &known.secret, known.rights) == (&new.name, &new.secret, rights) {
+                added(*client)
+            } else {
+                refuse(Code::Exists, format!("the S3 key {} has this access key ID", known.name))
             };
         }
         self.access.may_name_client(&new.name)?;

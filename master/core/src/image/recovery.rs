@@ -474,9 +474,10 @@ impl Metadata {
         let (used, is_lost) = (self.chunks.copies(handle), self.is_lost(handle));
         for (store, copy) in copies.all(handle) {
             let is_used = used.contains(&(store, copy));
-            match is_used {
-                true => self.removals.forget_old_copy(copy, store),
-                false => self.removals.add_old_copy(copy, store),
+            if is_used {
+                self.removals.forget_old_copy(copy, store)
+            } else {
+                self.removals.add_old_copy(copy, store)
             }
             if is_used || is_lost {
                 // The old copies of a lost chunk are all that is left of it.

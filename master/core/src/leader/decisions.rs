@@ -28,12 +28,13 @@ impl Metadata {
                 self.if_primary(store, handle, epoch, || Decision::Propose(command))
             }
             // Usually no snapshot needs the chunk, and no log entry is necessary.
-            StoreRequest::Fork { store, handle, epoch } => {
-                self.if_primary(store, handle, epoch, || match self.is_fork_due(handle) {
-                    true => Decision::Propose(Command::Fork { handle, epoch }),
-                    false => Decision::Answer(StoreReply::Fork { to: None, snapshot: self.last_snapshot() }),
-                })
-            }
+            StoreRequest::Fork { store, handle, epoch } => self.if_primary(store, handle, epoch, || {
+                if self.is_fork_due(handle) {
+                    Decision::Propose(Command::Fork { handle, epoch })
+                } else {
+                    Decision::Answer(StoreReply::Fork { to: None, snapshot: self.last_snapshot() })
+                }
+            }),
             StoreRequest::Forked { handle, epoch, to, length, .. } => {
                 Ok(Decision::Propose(Command::Forked { handle, epoch, to, length }))
             }
@@ -76,9 +77,10 @@ impl Metadata {
         then: impl FnOnce() -> Decision,
     ) -> Answer<Decision> {
         let chunk = self.chunks.find(handle)?;
-        match (chunk.primary, chunk.epoch) == (store, epoch) && chunk.code().is_none() {
-            true => Ok(then()),
-            false => self.config_for_store(handle).map(Decision::Answer),
+        if (chunk.primary, chunk.epoch) == (store, epoch) && chunk.code().is_none() {
+            Ok(then())
+        } else {
+            self.config_for_store(handle).map(Decision::Answer)
         }
     }
 }

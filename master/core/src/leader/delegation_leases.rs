@@ -119,9 +119,10 @@ impl DelegationLeases {
     pub fn is_over(&self, holder: ClientId, now: Time, began: Time) -> bool {
         let lease = self.leases.get(&holder);
         let renewed_at = lease.map_or(began, |lease| lease.renewed_at.max(began));
-        let limit = match lease.is_some_and(|lease| !lease.recalled.is_empty()) {
-            true => Span::from_ms(DELEGATION_SILENT_MS),
-            false => IDLE_LIMIT,
+        let limit = if lease.is_some_and(|lease| !lease.recalled.is_empty()) {
+            Span::from_ms(DELEGATION_SILENT_MS)
+        } else {
+            IDLE_LIMIT
         };
         self.ends(holder) || now.since(renewed_at) > limit
     }

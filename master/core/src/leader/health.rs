@@ -180,9 +180,10 @@ fn how_to_start(kind: &str, hosts: &BTreeSet<String>, view: &LeaderView) -> Stri
         1 => (format!("host {}", short_list(hosts)), "on that host"),
         _ => (format!("hosts {}", short_list(hosts)), "on one of these hosts at a time"),
     };
-    let cost = match view.masters.is_empty() || hosts.iter().all(|host| has_majority_without(host, view)) {
-        true => "",
-        false => "this stops the whole cluster for a moment: ",
+    let cost = if view.masters.is_empty() || hosts.iter().all(|host| has_majority_without(host, view)) {
+        ""
+    } else {
+        "this stops the whole cluster for a moment: "
     };
     format!(
         "Start the {kind} on {place}. In a cluster of `cairn up`, {cost}type `cairn down` and then `cairn up --detach` {there}."
@@ -311,13 +312,14 @@ impl HealthCheck<'_> {
             let item = format!("label {label}: {} of {} MiB free", free >> 20, total >> 20);
             items.push((item, view.low_space_ms.unwrap_or(0)));
         }
-        let (code, severity, cost) = match is_full {
-            true => (
+        let (code, severity, cost) = if is_full {
+            (
                 "SPACE_FULL",
                 Severity::Critical,
                 "No new chunk can be stored in directories with these labels. ",
-            ),
-            false => ("SPACE_LOW", Severity::Warning, ""),
+            )
+        } else {
+            ("SPACE_LOW", Severity::Warning, "")
         };
         let remedy = "Start or add servers within the labels, delete files there, or change the label with `cairn admin policy`.";
         problem_of(code, severity, items, format!("{cost}{remedy}"))
@@ -356,15 +358,17 @@ impl HealthCheck<'_> {
             sole_id_or(unavailable.down.iter().filter(may_return), "STORE")
         );
         let steps = self.restart_instructions(&single.down, view);
-        let or_wait = match single.down.iter().filter(may_return).copied().any(self.has_failed_disk(view)) {
-            true => " A disk that is broken need not return: the repair goes on without it.",
-            false => "",
+        let or_wait = if single.down.iter().filter(may_return).copied().any(self.has_failed_disk(view)) {
+            " A disk that is broken need not return: the repair goes on without it."
+        } else {
+            ""
         };
-        let start_others = match steps.is_empty() {
-            true => "Stop no server before `cairn admin repair --wait` has returned.".into(),
-            false => format!(
+        let start_others = if steps.is_empty() {
+            "Stop no server before `cairn admin repair --wait` has returned.".into()
+        } else {
+            format!(
                 "Writes to these files wait for a second replica. Stop no other server, and {steps}. `cairn admin repair --wait` returns when the chunks have their replicas.{or_wait}"
-            ),
+            )
         };
         let all = [
             lost.problem("DATA_LOST", restore),
@@ -474,19 +478,18 @@ impl HealthCheck<'_> {
 
     fn corruption(&self, view: &LeaderView) -> Option<Problem> {
         let most = view.corrupt.values().map(|(copies, _)| *copies).max()?;
-        let (severity, remedy) = match most >= CORRUPT_COPIES_MAX {
-            true => {
-                let bad = view.corrupt.iter().filter(|(_, (copies, _))| *copies >= CORRUPT_COPIES_MAX);
-                let server = self.only_server(bad.map(|(id, _)| *id));
-                let remedy = format!(
-                    "A disk has damaged several chunks within a day. Cairn replaces the copies. Replace the disk: `cairn admin drain {server}` moves the data of its server away first."
-                );
-                (Severity::Critical, remedy)
-            }
-            false => (
+        let (severity, remedy) = if most >= CORRUPT_COPIES_MAX {
+            let bad = view.corrupt.iter().filter(|(_, (copies, _))| *copies >= CORRUPT_COPIES_MAX);
+            let server = self.only_server(bad.map(|(id, _)| *id));
+            let remedy = format!(
+                "A disk has damaged several chunks within a day. Cairn replaces the copies. Replace the disk: `cairn admin drain {server}` moves the data of its server away first."
+            );
+            (Severity::Critical, remedy)
+        } else {
+            (
                 Severity::Warning,
                 "Nothing, unless CORRUPTION_STAYS is reported, too: Cairn replaces the damaged copies. Replace the disk if there are more.".into(),
-            ),
+            )
         };
         let mut stores: Vec<_> = view.corrupt.iter().collect();
         stores.sort_by_key(|(_, (copies, _))| Reverse(*copies));
@@ -678,9 +681,10 @@ fn master_problems(view: &LeaderView) -> impl Iterator<Item = Problem> {
     let (silent, silent_id) = list(|master| master.silent_ms);
     // Whether the live masters would still be a majority after one more failure.
     let is_spare_left = view.masters.len() - silent.len() > view.masters.len() / 2 + 1;
-    let (severity, then) = match is_spare_left {
-        true => (Severity::Warning, ""),
-        false => (Severity::Critical, " If one more ends, nothing can be read or changed."),
+    let (severity, then) = if is_spare_left {
+        (Severity::Warning, "")
+    } else {
+        (Severity::Critical, " If one more ends, nothing can be read or changed.")
     };
     let hosts = view.masters.values().filter(|master| master.silent_ms.is_some());
     let start = how_to_start("master", &hosts.map(|master| host_of(&master.addr).into()).collect(), view);
@@ -689,9 +693,10 @@ fn master_problems(view: &LeaderView) -> impl Iterator<Item = Problem> {
     );
     let (differ, different_id) = list(|master| master.differs_ms);
     let (full, _) = list(|master| master.full_ms);
-    let (full_severity, refused) = match full.len() > view.masters.len() / 2 {
-        true => (Severity::Critical, "No file can be created, or soon none."),
-        false => (Severity::Warning, "If most masters have no space, no file can be created."),
+    let (full_severity, refused) = if full.len() > view.masters.len() / 2 {
+        (Severity::Critical, "No file can be created, or soon none.")
+    } else {
+        (Severity::Warning, "If most masters have no space, no file can be created.")
     };
     let free = format!(
         "Free some space on the disks of these masters, or move their data to larger ones. {refused}"
@@ -730,12 +735,13 @@ fn is_low(space: &Space) -> bool {
 fn few_servers(few: FewServers, view: &LeaderView) -> Option<Problem> {
     let ms = view.low_space_ms.unwrap_or(0);
     let FewServers { needed, usable, label } = few;
-    let (racks, or_change) = match label.is_empty() {
-        true => (String::new(), ""),
-        false => (
+    let (racks, or_change) = if label.is_empty() {
+        (String::new(), "")
+    } else {
+        (
             format!(" within the label {label}"),
             ", or change the label with `cairn admin policy / --label PREFIX`",
-        ),
+        )
     };
     let servers = if needed == 1 { "server" } else { "servers" };
     let found = format!("{usable} of {needed} {servers}{racks}");
@@ -749,10 +755,8 @@ fn space_problem(space: &Space, is_full: bool, view: &LeaderView) -> Option<Prob
     if !is_low(space) {
         return None;
     }
-    let (code, severity) = match is_full {
-        true => ("SPACE_FULL", Severity::Critical),
-        false => ("SPACE_LOW", Severity::Warning),
-    };
+    let (code, severity) =
+        if is_full { ("SPACE_FULL", Severity::Critical) } else { ("SPACE_LOW", Severity::Warning) };
     let free = format!("{} of {} MiB free", space.free >> 20, space.total >> 20);
     let cost = match (is_full, space.free, space.total) {
         (true, _, 0) => "The stores are too small for any chunk. ",

@@ -384,9 +384,10 @@ impl Repairs {
             Plan::Blocked(flaw, reason) => (flaw, Err(reason)),
         };
         if !matches!(command, Err(reason) if reason != Reason::Busy) {
-            match flaw.can_wait() || urgent.is_none() {
-                true => self.walk.due = now,
-                false => self.walk.paused_until = now + self.times.again,
+            if flaw.can_wait() || urgent.is_none() {
+                self.walk.due = now
+            } else {
+                self.walk.paused_until = now + self.times.again
             }
         }
         match command {

@@ -96,9 +96,10 @@ impl Leadership {
         }
         // Only the log entry may refuse a switch, so that the refusal is final.
         let is_switch = matches!(report, JobReport::Switch { .. }) && state.rules.has(Feature::Erasure);
-        match is_awaited || is_switch {
-            true => Ok(Decision::Propose(Command::Recoded { handle, epoch, store, report })),
-            false => state.config_for_store(handle).map(Decision::Answer),
+        if is_awaited || is_switch {
+            Ok(Decision::Propose(Command::Recoded { handle, epoch, store, report }))
+        } else {
+            state.config_for_store(handle).map(Decision::Answer)
         }
     }
 

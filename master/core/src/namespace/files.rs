@@ -179,9 +179,10 @@ impl Metadata {
             }
         }
         if old.is_some() {
-            match self.rules.has(Feature::Replace) {
-                true => self.delete_entry(parent, &name, path, now),
-                false => self.replace_entry(parent, &name, now),
+            if self.rules.has(Feature::Replace) {
+                self.delete_entry(parent, &name, path, now)
+            } else {
+                self.replace_entry(parent, &name, now)
             }
         }
         self.forget_unnamed(file);

@@ -37,9 +37,10 @@ impl Metadata {
 
     /// The quotas to which a new charge in this directory goes. Empty before `Feature::Ledger`.
     pub(crate) fn quotas_to_charge(&self, directory: FileId) -> Box<[FileId]> {
-        match self.rules.has(Feature::Ledger) && !self.quotas.is_empty() {
-            true => self.quotas_above(directory).collect(),
-            false => Box::default(),
+        if self.rules.has(Feature::Ledger) && !self.quotas.is_empty() {
+            self.quotas_above(directory).collect()
+        } else {
+            Box::default()
         }
     }
 
@@ -88,9 +89,10 @@ impl Metadata {
                     now.into_iter().for_each(|now| self.ledger.report(now, file, at_ns));
                 }
             }
-            match self.tree.inodes().get(&top).is_some_and(|inode| inode.parent == NOWHERE) {
-                true => self.ledger.book(top, self.booking(top)),
-                false => self.ledger.remove(top),
+            if self.tree.inodes().get(&top).is_some_and(|inode| inode.parent == NOWHERE) {
+                self.ledger.book(top, self.booking(top))
+            } else {
+                self.ledger.remove(top)
             }
             touched.extend(self.ledger.take_touched());
         }

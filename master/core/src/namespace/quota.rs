@@ -46,10 +46,8 @@ impl Metadata {
     /// The totals and the quota of an inode that exists, in the live tree or in a snapshot.
     pub(super) fn usage_of_inode(&self, id: FileId) -> Usage {
         let (tree, inner) = self.view(id).expect("the caller found it");
-        let Totals { entries, bytes } = match tree.is_directory(inner) {
-            true => tree.totals_of(inner),
-            false => tree.weight(inner),
-        };
+        let Totals { entries, bytes } =
+            if tree.is_directory(inner) { tree.totals_of(inner) } else { tree.weight(inner) };
         let quota = self.quotas.get(&id).copied().unwrap_or_default();
         Usage { entries, bytes: bytes.try_into().unwrap_or(u64::MAX), quota }
     }

@@ -219,9 +219,10 @@ impl Metadata {
     /// files, since each `open` and `close` would need a log entry.
     pub(crate) fn keep_orphans(&mut self, files: &[FileId]) {
         for file in self.orphans_among(files) {
-            match self.unnamed.contains(file) {
-                true => self.on_writer_seen(file),
-                false => self.unnamed.put(file, self.clock_ns, UnnamedReason::Trashed),
+            if self.unnamed.contains(file) {
+                self.on_writer_seen(file)
+            } else {
+                self.unnamed.put(file, self.clock_ns, UnnamedReason::Trashed)
             }
             if !self.ledger.is_empty() && !self.unnamed.is_upload(file) {
                 self.ledger.report(self.tree.top_of(file), file, self.clock_ns);

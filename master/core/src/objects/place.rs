@@ -134,9 +134,10 @@ impl Metadata {
     pub(super) fn visible_directory(&self, bucket: &Bucket) -> Answer<FileId> {
         let both = bucket.directory.zip(bucket.s3_key);
         let is_above = both.is_some_and(|(at, root)| self.tree.above(root.directory).any(|dir| dir == at));
-        let inodes = match is_above {
-            true => self.walk_allowed(&bucket.for_caller(), &[], b"")?,
-            false => self.walk_allowed(bucket, &[], b"")?,
+        let inodes = if is_above {
+            self.walk_allowed(&bucket.for_caller(), &[], b"")?
+        } else {
+            self.walk_allowed(bucket, &[], b"")?
         };
         Ok(inodes[0])
     }

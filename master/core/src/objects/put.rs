@@ -286,9 +286,10 @@ impl Metadata {
     /// How many of the first `depth` names of a key have to be created as directories.
     fn missing_directories(&self, place: &KeyPath, depth: usize) -> Answer<u64> {
         let there = depth.min(place.inodes.len() - 1);
-        match self.tree.is_directory(place.inodes[there]) {
-            true => Ok((depth - there) as u64),
-            false => Err(Refusal::new(Code::NotADirectory, place.key_at(there))),
+        if self.tree.is_directory(place.inodes[there]) {
+            Ok((depth - there) as u64)
+        } else {
+            Err(Refusal::new(Code::NotADirectory, place.key_at(there)))
         }
     }
 

@@ -119,9 +119,12 @@ impl<'a> Search<'a> {
         let others: Vec<StoreId> = case.members().filter(|id| Some(*id) != leaves).collect();
         // A dead strip does not block its server as a target. A dead replica does until it is removed, since
         // writes still wait for it.
-        let takes_server = |id: &StoreId| match self.is_coded() {
-            true => Some(*id) != leaves && !stores[*id].is_dead,
-            false => Some(*id) != leaves || !stores.can_swap() || Mutant::NoMoveWithinServer.on(),
+        let takes_server = |id: &StoreId| {
+            if self.is_coded() {
+                Some(*id) != leaves && !stores[*id].is_dead
+            } else {
+                Some(*id) != leaves || !stores.can_swap() || Mutant::NoMoveWithinServer.on()
+            }
         };
         let taken: Vec<_> = case.members().filter(takes_server).map(|id| stores[id].server).collect();
         // Memoize: the outcome depends only on which server and rack a candidate shares with the chunk's
@@ -229,12 +232,11 @@ impl<'a> Search<'a> {
 
     fn is_busy(&self, target: &Store) -> bool {
         let kept = if matches!(self.purpose, Purpose::Label | Purpose::Balance) { REPAIR_SLOTS } else { 0 };
-        match self.is_coded() {
-            true => target.rebuilds >= REBUILDS_MAX,
-            false => {
-                target.copies_to + kept >= COPIES_TO_STORE_MAX
-                    || self.case.stores[self.case.chunk.primary].copies_from + kept >= COPIES_FROM_STORE_MAX
-            }
+        if self.is_coded() {
+            target.rebuilds >= REBUILDS_MAX
+        } else {
+            target.copies_to + kept >= COPIES_TO_STORE_MAX
+                || self.case.stores[self.case.chunk.primary].copies_from + kept >= COPIES_FROM_STORE_MAX
         }
     }
 

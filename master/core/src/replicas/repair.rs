@@ -201,9 +201,10 @@ impl Metadata {
 
     /// Removes the mark of a chunk. An attempt that would have replaced the replica ends, too: it could be on the same server.
     pub(crate) fn end_move(&mut self, handle: ChunkHandle) {
-        match self.rules.has(Feature::Planner) && self.repairs.tables().moves.contains_key(&handle) {
-            true => self.repairs.cancel(handle),
-            false => self.repairs.end_move(handle),
+        if self.rules.has(Feature::Planner) && self.repairs.tables().moves.contains_key(&handle) {
+            self.repairs.cancel(handle)
+        } else {
+            self.repairs.end_move(handle)
         }
     }
 

@@ -313,9 +313,10 @@ impl Metadata {
     }
 
     fn may_use_crowded_store(&self, directory: FileId) -> bool {
-        match self.rules.has(Feature::DelegationsBesideCrowdedStores) {
-            true => self.stores.is_crowded_for(&self.tree.policy_of(directory)),
-            false => self.stores.excess_bytes() > 0,
+        if self.rules.has(Feature::DelegationsBesideCrowdedStores) {
+            self.stores.is_crowded_for(&self.tree.policy_of(directory))
+        } else {
+            self.stores.excess_bytes() > 0
         }
     }
 

@@ -11,9 +11,10 @@ impl Stores {
     /// Begins or ends the drain of a server. A repetition has no effect.
     pub(crate) fn drain(&mut self, server: ServerId, on: bool) -> Answer<MasterReply> {
         require(self.has_stores(server), Code::NoSuchStore, server)?;
-        match on {
-            true => self.tables.draining.insert(server, ()),
-            false => self.tables.draining.remove(&server),
+        if on {
+            self.tables.draining.insert(server, ())
+        } else {
+            self.tables.draining.remove(&server)
         };
         Ok(MasterReply::Done)
     }

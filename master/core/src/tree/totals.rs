@@ -90,9 +90,10 @@ impl Tree {
                     .expect("entries are counted"),
                 bytes: (before.bytes + plus.bytes).checked_sub(minus.bytes).expect("bytes are counted"),
             };
-            match now == Totals::NOTHING {
-                true => self.totals.remove(&id),
-                false => self.totals.insert(id, now),
+            if now == Totals::NOTHING {
+                self.totals.remove(&id)
+            } else {
+                self.totals.insert(id, now)
             };
         }
     }

@@ -326,9 +326,10 @@ fn a_write_to_a_chunk_that_only_a_snapshot_has_is_refused() {
         }
         assert_eq!(code(&d.mutate(Mutation::Truncate { file, length: 0 })), None);
         d.mutate(Mutation::Snapshot { path: b"/".into(), name: b"after".into() });
-        match forks_before {
-            true => refused(&mut d, Command::Forked { handle, epoch, to, length: 9 }),
-            false => refused(&mut d, Command::Fork { handle, epoch }),
+        if forks_before {
+            refused(&mut d, Command::Forked { handle, epoch, to, length: 9 })
+        } else {
+            refused(&mut d, Command::Fork { handle, epoch })
         }
         assert_eq!(chunk_of(&d, "/.snapshot/before/g"), handle, "nothing was written, so no fork is needed");
         d.state.check();

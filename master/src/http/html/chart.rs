@@ -84,9 +84,8 @@ impl Chart {
 impl Render for Chart {
     fn render(&self) -> Markup {
         let (low, high) = self.axis();
-        let share = |value: f64| match self.is_logarithmic {
-            true => (value.max(low) / low).ln() / (high / low).ln(),
-            false => value / high,
+        let share = |value: f64| {
+            if self.is_logarithmic { (value.max(low) / low).ln() / (high / low).ln() } else { value / high }
         };
         let steps = if self.is_logarithmic { (high / low).log10().round() as u32 } else { 2 };
         let class = |n: usize| format!("line{}", n % COLOURS);

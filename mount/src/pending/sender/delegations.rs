@@ -110,9 +110,10 @@ impl WriteBehindSender {
 
     async fn delegate(&self, directory: FileId) -> Option<()> {
         let holder = self.holder();
-        let request = match self.is_wide {
-            true => DelegationRequest::DelegateUnderQuota { holder, directory },
-            false => DelegationRequest::Delegate { holder, directory },
+        let request = if self.is_wide {
+            DelegationRequest::DelegateUnderQuota { holder, directory }
+        } else {
+            DelegationRequest::Delegate { holder, directory }
         };
         let (attr, policy, quota) = match self.client.delegation(request).await.ok()?? {
             DelegationReply::Delegated { attr, policy } => (attr, policy, None),

@@ -358,9 +358,10 @@ impl Churn {
         self.incarnation += 1;
         let mut disk = std::mem::take(&mut self.one.disk);
         self.one.asks.iter().for_each(|op| disk.begin(op));
-        match self.rng.random() {
-            true => disk.power_lost(&mut self.rng),
-            false => disk.process_lost(&mut self.rng),
+        if self.rng.random() {
+            disk.power_lost(&mut self.rng)
+        } else {
+            disk.process_lost(&mut self.rng)
         }
         self.one = self.open(self.incarnation, disk).map_err(|e| e.to_string())?;
         self.one.differs(&self.model).map_or(Ok(()), |n| Err(format!("chunk {n} differs after a crash")))

@@ -77,9 +77,10 @@ proptest! {
         let mut extents = Extents::default();
         for ((at, blocks, is_inline), n) in writes.into_iter().zip(0..) {
             let (offset, len) = (at * BLOCK, blocks * BLOCK);
-            let place = match is_inline {
-                true => RecordPlace::Inline { data: Inline(vec![0; len as usize].into()), crcs: vec![0; blocks as usize] },
-                false => run(n * 64, len),
+            let place = if is_inline {
+                RecordPlace::Inline { data: Inline(vec![0; len as usize].into()), crcs: vec![0; blocks as usize] }
+            } else {
+                run(n * 64, len)
             };
             extents.put(offset, &place, point(n.into()));
             let inline = |e: &Extent| matches!(e.location, Location::Memory(_));

@@ -120,10 +120,7 @@ impl CacheLeases {
         for number in leases {
             let lease = self.leases.get_mut(&number).expect("it is in the list");
             lease.has_to_end = true;
-            match lease.until > now {
-                true => last = last.max(Some(lease.until)),
-                false => self.end(number),
-            }
+            if lease.until > now { last = last.max(Some(lease.until)) } else { self.end(number) }
         }
         last
     }

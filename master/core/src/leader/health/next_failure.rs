@@ -65,14 +65,14 @@ impl HealthCheck<'_> {
     /// chunks may be in racks that are not counted.
     pub(super) fn most_replicas(&self) -> u64 {
         let (policy, wanted) = self.root_policy();
-        match policy.label.is_some_and(|label| !label.is_empty()) {
-            true => wanted,
-            false => self
-                .chunks
+        if policy.label.is_some_and(|label| !label.is_empty()) {
+            wanted
+        } else {
+            self.chunks
                 .sets()
                 .filter(|(holders, _)| !holders.replicas().is_empty())
                 .map(|(holders, _)| holders.want() as u64)
-                .fold(wanted, u64::max),
+                .fold(wanted, u64::max)
         }
     }
 
@@ -131,9 +131,10 @@ impl HealthCheck<'_> {
         if servers >= needed || !can_store || self.are_servers_accepted() {
             return None;
         }
-        let lack = match servers < wanted {
-            true => format!("Files want {wanted} replicas, but each needs a server of its own. "),
-            false => String::new(),
+        let lack = if servers < wanted {
+            format!("Files want {wanted} replicas, but each needs a server of its own. ")
+        } else {
+            String::new()
         };
         let cost = match servers {
             ..=1 => "If this server fails, no file can be read. ",

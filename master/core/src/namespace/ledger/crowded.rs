@@ -151,9 +151,10 @@ impl Round<'_> {
                     return (frees_space, Some(walk));
                 }
                 self.steps_left -= 1;
-                match tree.is_directory(*child) {
-                    true => walk.directories.push((*child, vec![])),
-                    false => frees_space |= self.count_deleted(*child),
+                if tree.is_directory(*child) {
+                    walk.directories.push((*child, vec![]))
+                } else {
+                    frees_space |= self.count_deleted(*child)
                 }
             }
         }

@@ -33,16 +33,17 @@ impl Metadata {
         }
         let before = self.clone();
         let is_next = number == last + 1 || Mutant::BatchTwice.on();
-        let done = match is_next && changes.len() <= BATCH_CHANGES_MAX {
-            true => changes.iter().try_for_each(|change| {
+        let done = if is_next && changes.len() <= BATCH_CHANGES_MAX {
+            changes.iter().try_for_each(|change| {
                 self.check_delegated_change(by, change)?;
                 // Quotas must not refuse a change that a program has already seen succeed.
                 self.ledger.waive_limits(true);
                 let done = self.change_delegated(holder, change);
                 self.ledger.waive_limits(false);
                 done
-            }),
-            false => Err(Refusal::new(Code::OutsideWindow, format!("batch {number} after {last}"))),
+            })
+        } else {
+            Err(Refusal::new(Code::OutsideWindow, format!("batch {number} after {last}")))
         };
         if let Err(refusal) = done {
             *self = before;

@@ -36,12 +36,13 @@ impl Metadata {
         let changed: BTreeSet<FileId> =
             changes.iter().filter_map(|change| Some(change.new_place()?.directory)).collect();
         let is_full = |at: FileId| self.delegated_to(at) == Some(holder) && !self.has_quota_headroom(at);
-        match changed.into_iter().any(is_full) {
-            true => MasterReply::Delegation(DelegationReply::Recalls(DirectoryRecalls {
+        if changed.into_iter().any(is_full) {
+            MasterReply::Delegation(DelegationReply::Recalls(DirectoryRecalls {
                 directories: vec![],
                 all: true,
-            })),
-            false => MasterReply::Done,
+            }))
+        } else {
+            MasterReply::Done
         }
     }
 }

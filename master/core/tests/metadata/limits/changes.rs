@@ -380,9 +380,10 @@ impl Change {
                 each(worlds, |world| {
                     let Some((_, from)) = name_of(world, *what) else { return };
                     let to = entry_path(*dir, format!("n{}", name % 5).as_bytes());
-                    world.change(match is_link {
-                        true => Mutation::Link { from, to },
-                        false => Mutation::Rename { from, to, replace: true },
+                    world.change(if is_link {
+                        Mutation::Link { from, to }
+                    } else {
+                        Mutation::Rename { from, to, replace: true }
                     });
                 });
             }

@@ -69,11 +69,10 @@ pub fn mutation(s: &mut Source) -> Mutation {
 pub fn question(s: &mut Source) -> MasterRequest {
     let bucket = bucket(s);
     let text = |s: &mut Source| if s.is(0.4) { vec![] } else { key(s) };
-    match s.is(0.5) {
-        true => MasterRequest::StatObject(StatObject { bucket, key: text(s), to_write: s.is(0.3) }),
-        false => {
-            let (prefix, after, delimited, limit) = (text(s), text(s), s.is(0.5), s.one(&[2, 100]));
-            MasterRequest::ListObjects(ListObjects { bucket, prefix, after, delimited, limit })
-        }
+    if s.is(0.5) {
+        MasterRequest::StatObject(StatObject { bucket, key: text(s), to_write: s.is(0.3) })
+    } else {
+        let (prefix, after, delimited, limit) = (text(s), text(s), s.is(0.5), s.one(&[2, 100]));
+        MasterRequest::ListObjects(ListObjects { bucket, prefix, after, delimited, limit })
     }
 }

@@ -207,12 +207,11 @@ pub fn mutation(s: &mut Source) -> Mutation {
         }
         23 => {
             let file = s.file();
-            match s.is(0.3) {
-                true => Mutation::Extend { file, length: length(s) },
-                false => {
-                    let length = if s.is(0.5) { length(s) } else { length_of(s, file) / 2 };
-                    Mutation::Truncate { file, length }
-                }
+            if s.is(0.3) {
+                Mutation::Extend { file, length: length(s) }
+            } else {
+                let length = if s.is(0.5) { length(s) } else { length_of(s, file) / 2 };
+                Mutation::Truncate { file, length }
             }
         }
         24 => Mutation::Symlink {

@@ -139,10 +139,7 @@ impl<'a> Source<'a> {
         let is_old = self.is(0.15);
         let [files, _, snapshots] = self.next;
         let id = self.pick(FILE, |rng, _, seen| {
-            let found = match is_old {
-                true => one_of(rng, &seen.in_snapshots),
-                false => one_of(rng, all(seen)),
-            };
+            let found = if is_old { one_of(rng, &seen.in_snapshots) } else { one_of(rng, all(seen)) };
             if let Some(found) = found.filter(|_| is_inside) {
                 return found.0;
             }
@@ -196,9 +193,10 @@ impl<'a> Source<'a> {
                 let file = world.state.chunk(*handle).map(|chunk| chunk.file);
                 file.is_some_and(|file| seen.has(file)) && !seen.chunks.contains(&(*handle, 0))
             };
-            let kept = match is_kept {
-                true => one_of(rng, &(1..chunks).map(ChunkHandle).filter(had).collect::<Vec<_>>()),
-                false => None,
+            let kept = if is_kept {
+                one_of(rng, &(1..chunks).map(ChunkHandle).filter(had).collect::<Vec<_>>())
+            } else {
+                None
             };
             let any = ChunkHandle(rng.random_range(1..chunks + 2));
             found.map_or(kept.unwrap_or(any), |(handle, _)| handle).0

@@ -125,9 +125,10 @@ fn a_clone_fails_if_its_source_or_target_changes_meanwhile() {
         assert!(!is_discarded(&d, &to), "{what}");
         between(&mut d, &of, file);
         let before = chunks(&d, file);
-        let reply = match what.starts_with("nothing") {
-            true => d.mutate(Mutation::EndClone { to: to.handle, length: None }),
-            false => end(&mut d, &to),
+        let reply = if what.starts_with("nothing") {
+            d.mutate(Mutation::EndClone { to: to.handle, length: None })
+        } else {
+            end(&mut d, &to)
         };
         let said =
             if what.starts_with("nothing") { reply == MasterReply::Done } else { code(&reply).is_some() };

@@ -85,9 +85,12 @@ fn seconds() -> impl Strategy<Value = u64> {
 }
 
 fn encoded(text: &str) -> String {
-    let byte = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
+    let byte = |byte: u8| {
+        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
+            char::from(byte).to_string()
+        } else {
+            format!("%{byte:02X}")
+        }
     };
     text.bytes().map(byte).collect()
 }
@@ -244,9 +247,10 @@ proptest! {
         is_of_header in prop::bool::weighted(0.1),
     ) {
         if let Some((byte, is_in_url)) = digest {
-            let (pairs, name) = match is_in_url {
-                true => (&mut request.query, "X-Amz-Content-Sha256"),
-                false => (&mut request.headers, "x-amz-content-sha256"),
+            let (pairs, name) = if is_in_url {
+                (&mut request.query, "X-Amz-Content-Sha256")
+            } else {
+                (&mut request.headers, "x-amz-content-sha256")
             };
             pairs.insert(name.into(), HEXLOWER.encode(&[byte; 32]));
         }
