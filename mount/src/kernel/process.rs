@@ -321,7 +321,7 @@ mod tests {
         let path = std::env::temp_dir().join(format!("cairn-flock-{}", std::process::id()));
         let held = File::create(&path).unwrap();
         held.lock().unwrap();
-        let (sender, on_abandoned) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         let waits = std::thread::spawn({
             let path = path.clone();
             move || {
@@ -330,7 +330,7 @@ mod tests {
                 File::open(&path).unwrap().lock().unwrap();
             }
         });
-        let caller = CallingProcess(on_abandoned.recv().unwrap());
+        let caller = CallingProcess(receiver.recv().unwrap());
         let end = std::time::Instant::now() + Duration::from_secs(10);
         while caller.system_call() != Some(libc::SYS_flock) {
             assert!(std::time::Instant::now() < end, "the thread is never seen in flock");

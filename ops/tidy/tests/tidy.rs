@@ -329,22 +329,54 @@ fn documents_say_what_the_source_says() {
     }
 }
 
-#[test]
-fn long_files_are_reported() {
+/// The path and the text of each Rust file of the workspace, with the tests.
+fn all_sources() -> impl Iterator<Item = (String, String)> {
     let mut files = vec![];
-    for (dir, _) in EDGES {
-        sources(&root().join(dir).join("src"), &mut files);
-    }
-    files.sort();
-    files.dedup();
-    let mut long = BTreeMap::new();
-    for file in files {
-        let lines = std::fs::read_to_string(&file).unwrap().lines().count();
-        if lines > 500 {
-            long.insert(lines, file);
+    let folders = EDGES.iter().flat_map(|(dir, _)| ["src", "tests"].map(|part| root().join(dir).join(part)));
+    folders.filter(|folder| folder.exists()).for_each(|folder| sources(&folder, &mut files));
+    files.into_iter().map(|file| (file.display().to_string(), std::fs::read_to_string(file).unwrap()))
+}
+
+/// Whether a function unpacks a tuple in its parameters. `function` is the text behind `fn `.
+fn has_tuple_pattern(function: &str) -> bool {
+    let (mut open, mut last) = (String::new(), ' ');
+    for c in function.chars().filter(|c| !c.is_whitespace() && *c != '&') {
+        match c {
+            '(' if open == "(" && matches!(last, '(' | ',') => return true,
+            ')' if open == "(" => break,
+            '(' | '<' | '[' | '{' => open.push(c),
+            ')' | '>' | ']' | '}' if last != '-' => drop(open.pop()),
+            _ => {}
         }
+        last = c;
     }
-    for (lines, file) in long.iter().rev() {
-        println!("{lines} lines: {}", file.display());
+    false
+}
+
+/// A tuple hides a long list of parameters, and its parts have no names where the function is called.
+#[test]
+fn functions_do_not_unpack_tuples_in_their_parameters() {
+    assert!(has_tuple_pattern("f<F: Fn() -> u8>(&self, (a, b): (u8, F))"));
+    assert!(!has_tuple_pattern("f(map: Map<u8, (u8, u8)>) { g((1, 2)) }"));
+    let mut faults = vec![];
+    for (file, text) in all_sources() {
+        let functions = text.split("fn ").skip(1).filter(|function| has_tuple_pattern(function));
+        faults.extend(functions.map(|function| format!("{file}: {}", words(function).next().unwrap())));
     }
+    assert!(faults.is_empty(), "pass a struct, or separate parameters:\n{}", faults.join("\n"));
+}
+
+/// An editor shows a doc comment without the items around it.
+#[test]
+fn doc_comments_begin_with_their_subject() {
+    let mut faults = vec![];
+    for (file, text) in all_sources() {
+        let lines: Vec<&str> = text.lines().map(str::trim).collect();
+        let first_lines = lines.windows(2).filter(|pair| !pair[0].starts_with("///")).map(|pair| pair[1]);
+        let is_vague = |line: &&str| {
+            ["/// It ", "/// They ", "/// The same"].iter().any(|start| line.starts_with(start))
+        };
+        faults.extend(first_lines.filter(is_vague).map(|line| format!("{file}: {line}")));
+    }
+    assert!(faults.is_empty(), "say what is meant:\n{}", faults.join("\n"));
 }
