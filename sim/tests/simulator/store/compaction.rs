@@ -59,7 +59,7 @@ impl One {
     ) -> Vec<(u64, usize)> {
         let (mut files, mut all) = (vec![], 0);
         self.checks = false;
-        while all < most && self.node.stats().room_bytes > 0 {
+        while all < most && self.node.stats().usable_bytes > 0 {
             let (n, len) = (files.len() as u64 + 1, rng.random_range(sizes.clone()));
             let taken = self.fill(n, &bytes(n, len));
             files.push((n, taken));
@@ -128,9 +128,11 @@ fn half_of_a_full_store_is_deleted(sizes: RangeInclusive<usize>) {
     let before = one.node.stats();
     one.idle(20);
     let after = one.node.stats();
-    assert!(after.room_bytes * 100 >= deleted as u64 * 85, "{after:?}");
-    let (moved, gained) =
-        (after.compacted_bytes - before.compacted_bytes, after.room_bytes.saturating_sub(before.room_bytes));
+    assert!(after.usable_bytes * 100 >= deleted as u64 * 85, "{after:?}");
+    let (moved, gained) = (
+        after.compacted_bytes - before.compacted_bytes,
+        after.usable_bytes.saturating_sub(before.usable_bytes),
+    );
     // Later it empties segments, and gives them back.
     one.idle(200);
     let all_moved = one.node.stats().compacted_bytes;
@@ -177,7 +179,7 @@ fn holes_stay_until_they_are_a_real_share_of_the_free_space() {
     assert_eq!(one.node.stats().compacted_bytes, 0);
     one.idle(10);
     let stats = one.node.stats();
-    let free = stats.room_bytes + stats.stranded_bytes + 4 * calm(1).extent_segment_bytes;
+    let free = stats.usable_bytes + stats.stranded_bytes + 4 * calm(1).extent_segment_bytes;
     assert!(stats.compacted_bytes > 0 && stats.stranded_bytes <= free / 15, "{stats:?}");
     assert!(one.has_files(&files));
 }
@@ -257,7 +259,7 @@ fn corrupt_blocks_get_no_new_checksums() {
 fn a_restart_keeps_the_blocks_that_a_replay_from_the_older_checkpoint_needs() {
     let mut one = empty(calm(1));
     one.write(1, Some(0), &bytes(1, MIB));
-    let room = one.node.stats().room_bytes;
+    let room = one.node.stats().usable_bytes;
     one.step(Input::Compact);
     let ends_checkpoint =
         |op: &DiskOp| matches!((op.file, &op.kind), (FileRef::Checkpoint(_), DiskKind::Sync));
@@ -269,7 +271,7 @@ fn a_restart_keeps_the_blocks_that_a_replay_from_the_older_checkpoint_needs() {
     });
     let stats = one.node.stats();
     assert!(has_ended && stats.compacted_bytes == MIB as u64);
-    assert_eq!((stats.used_bytes, stats.room_bytes), (MIB as u64, room), "the old blocks count as free");
+    assert_eq!((stats.used_bytes, stats.usable_bytes), (MIB as u64, room), "the old blocks count as free");
     let mut one = One::open(calm(2), one.disk).expect("it opens");
     one.write(2, Some(0), &bytes(2, MIB));
     one.disk.flip(FileRef::Checkpoint(0), 40, 2);

@@ -380,7 +380,7 @@ impl Change {
                 each(worlds, |world| {
                     let Some((_, from)) = name_of(world, *what) else { return };
                     let to = entry_path(*dir, format!("n{}", name % 5).as_bytes());
-                    world.change(if is_link {
+                    world.change(if *is_link {
                         Mutation::Link { from, to }
                     } else {
                         Mutation::Rename { from, to, replace: true }
