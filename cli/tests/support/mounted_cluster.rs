@@ -127,7 +127,7 @@ impl<S: Source> Mounted<S> {
         SecondMount { process: mount(&self.cluster, &point, args), point }
     }
 
-    /// The same, started through another program, which gets the command as its arguments.
+    /// Starts a second mount through another program, which gets the command as its arguments.
     pub fn again_by(&self, by: &[&str], name: &str, args: &[&str]) -> SecondMount {
         let point = self.point.with_extension(name);
         fs::create_dir(&point).unwrap();

@@ -74,7 +74,7 @@ impl TestCluster {
         TestCluster::start_prepared(binary, spec, |_| ())
     }
 
-    /// The same, after changes of the new directory.
+    /// Starts a cluster after `prepare` has changed its new directory.
     pub fn start_prepared(binary: &Path, spec: Spec, prepare: impl FnOnce(&Cluster)) -> TestCluster {
         let (permit, dir, runtime) = (Permit::take(), TempDir::new().unwrap(), runtime());
         let mut cluster = Cluster::open(&dir.path().join("c"), &spec, binary).unwrap();

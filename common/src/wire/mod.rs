@@ -49,7 +49,7 @@ pub trait Message: Encode + Decode<()> {
         true
     }
 
-    /// The same bytes as `to_vec`. Unlike `encode`, this does not check the length.
+    /// Encodes the message as `to_vec` does. Unlike `encode`, this does not check the length.
     fn to_body(&self) -> Vec<u8> {
         to_vec(self)
     }

@@ -31,7 +31,7 @@ impl EarlierMount<'_> {
         EarlierMount { beside, who, masters: file.masters }
     }
 
-    /// It keeps the pages of a sealed file if it gets the same modification time and length as before.
+    /// An earlier mount keeps the pages of a sealed file if it gets the same modification time and length as before.
     fn open(&self, name: &str) -> (Attr, ChunkInfo) {
         let request = MasterRequest::Lookup { path: self.beside.path(name) };
         let reply = self.beside.runtime.block_on(async {

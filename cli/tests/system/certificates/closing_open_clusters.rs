@@ -134,7 +134,7 @@ fn a_cluster_gets_its_certificates_although_the_leader_is_killed_again_and_again
     }
 }
 
-/// It can neither get a certificate any more nor serve without one.
+/// Such a server can neither get a certificate any more nor serve without one.
 #[test]
 fn a_chunkserver_that_was_down_while_the_cluster_was_closed_joins_with_a_token() {
     let mut c = TestCluster::start_open(1, 2);

@@ -118,7 +118,7 @@ pub fn reported(c: &TestCluster) -> BTreeMap<String, Value> {
     found
 }
 
-/// The same, as soon as they are as expected.
+/// Waits until the reported problems are as expected, and returns them.
 pub fn problems(
     c: &TestCluster,
     is_expected: impl Fn(&BTreeMap<String, Value>) -> bool,

@@ -17,7 +17,7 @@ pub fn recover(config: &Path, from: &Path) -> (bool, String) {
     recover_with(config, from, None)
 }
 
-/// The same from a backup, which needs the credential file of a master.
+/// Recovers a master. A recovery from a backup needs the credential file of a master.
 pub fn recover_with(config: &Path, from: &Path, credential: Option<&Path>) -> (bool, String) {
     let credential = credential.map(|file| ["--credential", file.to_str().unwrap()]);
     let out = recover_by(config, from, credential.as_ref().map_or(&[], |words| &words[..]));

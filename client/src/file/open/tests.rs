@@ -183,12 +183,12 @@ async fn start() -> (OpenFile, Arc<Fake>) {
     start_with(1 << 26).await
 }
 
-/// The same with chunks of at most this size.
+/// Opens a file on a fake cluster with chunks of at most this size.
 async fn start_with(chunk_bytes: u64) -> (OpenFile, Arc<Fake>) {
     start_within(chunk_bytes, Duration::from_secs(30)).await
 }
 
-/// The same with a time limit for requests.
+/// Like `start_with`, with a time limit for requests.
 async fn start_within(chunk_bytes: u64, deadline: Duration) -> (OpenFile, Arc<Fake>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();

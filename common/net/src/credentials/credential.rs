@@ -78,7 +78,7 @@ impl CredentialFile {
         }
     }
 
-    /// The same member's file with other trusted authorities, and with a new certificate (DER) if there is one.
+    /// A copy of this file with other trusted authorities, and with a new certificate (DER) if there is one.
     pub fn renewed(&self, authority: Vec<String>, certificate: Option<&[u8]>) -> CredentialFile {
         CredentialFile {
             authority,

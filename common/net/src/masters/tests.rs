@@ -186,7 +186,7 @@ async fn masters_that_have_replaced_all_others_are_found_when_the_leader_dies() 
     assert!(asked(&new)[0] > 0);
 }
 
-/// It runs again, from an old copy of its data in which it is the only master.
+/// The removed master runs again, from an old copy of its data in which it is the only master.
 #[tokio::test]
 async fn a_removed_master_is_asked_only_while_no_present_one_answers() {
     let (old, new) = (group(0, usize::MAX).await, group(2, 20).await);

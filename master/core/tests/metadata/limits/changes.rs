@@ -21,7 +21,7 @@ use std::collections::BTreeSet;
 /// One of them. Directories and files are given by their ids, which are the same in both worlds.
 #[derive(Clone, Debug)]
 pub enum Change {
-    /// The same change inside the root.
+    /// A change inside the root that is equal in both worlds.
     Inside(Mutation),
     Make {
         dir: FileId,

@@ -79,7 +79,7 @@ impl Model {
     }
 }
 
-/// The same path, but starting at the inode of a directory on its way.
+/// Rewrites `path` to start at the inode of a directory on its way.
 fn from_an_inode(model: &Model, path: &str, rng: &mut StdRng) -> Vec<u8> {
     let cuts: Vec<usize> = path.match_indices('/').map(|(at, _)| at).filter(|at| *at > 0).collect();
     let known: Vec<(usize, FileId)> =
@@ -498,7 +498,7 @@ fn a_write_to_a_hole_adds_a_chunk_there() {
     d.state.check();
 }
 
-/// They leave holes of the same length, and nothing else moves. The open chunk stays.
+/// Punched chunks leave holes of the same length, and nothing else moves. The open chunk stays.
 #[test]
 fn chunks_can_be_punched_out_of_a_file() {
     const MIB: u64 = 1024 * 1024;
