@@ -3,7 +3,7 @@
 //! that: a firewall can refuse connections, too.
 
 use crate::config::Config;
-use crate::control;
+use crate::control::{self, master_state_file::MasterAddrs};
 use crate::directory::{credential, read_meta, try_lock};
 use crate::io::disk::path_of;
 use chunkserver_core::io::FileRef;
@@ -12,6 +12,7 @@ use common::wire::chunk_master::StoreRequest;
 use common::{ClusterId, Code};
 use common_net::Unanswered;
 use rustix::process::{PidfdFlags, Signal};
+use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
@@ -140,14 +141,16 @@ pub fn report_exit(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn report(masters: Vec<String>, dir: PathBuf) -> anyhow::Result<()> {
+async fn report(configured: Vec<String>, dir: PathBuf) -> anyhow::Result<()> {
     let began = Instant::now();
     let dead = move || {
         let meta = read_meta(&dir)?;
         anyhow::ensure!(meta.store != 0 && wait_for_lock(&dir), "there is nothing to report");
-        anyhow::Ok((meta, std::fs::metadata(&dir)?, credential::read(&dir)?))
+        // All configured masters may have been replaced.
+        let masters = BTreeSet::from_iter([MasterAddrs::saved(&dir, &configured), configured].concat());
+        anyhow::Ok((meta, std::fs::metadata(&dir)?, credential::read(&dir)?, Vec::from_iter(masters)))
     };
-    let (meta, stat, copy) = tokio::task::spawn_blocking(dead).await??;
+    let (meta, stat, copy, masters) = tokio::task::spawn_blocking(dead).await??;
     let cluster = ClusterId(u64::from_str_radix(&meta.cluster, 16).unwrap_or(0));
     let masters = credential::masters(cluster, copy.map(|copy| copy.latest.credential).into(), masters);
     let uuid = u128::from_str_radix(&meta.uuid, 16)?;
@@ -182,6 +185,25 @@ fn wait_for_lock(dir: &Path) -> bool {
 mod tests {
     use super::*;
     use std::os::unix::process::ExitStatusExt;
+
+    #[tokio::test]
+    async fn an_exit_is_reported_to_masters_that_are_not_in_the_configuration() {
+        let dir = tempfile::tempdir().unwrap();
+        let master = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let saved = format!("session = 1\nnext_chunk = 1\nmasters = ['{}']", master.local_addr().unwrap());
+        let meta = "format = 2\ncluster = '1'\nuuid = '1'\nstore = 1\nincarnation = 1\n\
+                    segment_bytes = 1\nlog_segment_bytes = 1";
+        let log = path_of(dir.path(), FileRef::Log(0));
+        std::fs::create_dir_all(log.parent().unwrap()).unwrap();
+        std::fs::write(log, "").unwrap();
+        std::fs::write(dir.path().join("meta.toml"), meta).unwrap();
+        std::fs::write(dir.path().join("masters.toml"), saved).unwrap();
+        tokio::select! {
+            biased;
+            connected = master.accept() => drop(connected.unwrap()),
+            ended = report(vec![], dir.path().into()) => panic!("the master was not called: {ended:?}"),
+        }
+    }
 
     #[test]
     fn inherited_files_are_not_passed_on() {

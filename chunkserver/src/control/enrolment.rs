@@ -25,7 +25,7 @@ pub async fn poll(server: &Server) -> anyhow::Result<Duration> {
     } else if !server.has_access_lists.load(Ordering::Relaxed) {
         // Use a separate connection: any master may answer a status request, and must not then be taken for
         // the leader.
-        let (cluster, addrs) = (server.masters.cluster(), server.config.masters.clone());
+        let (cluster, addrs) = (server.masters.cluster(), server.masters.addresses());
         let masters = credential::masters(cluster, Credentials::default(), addrs);
         // A timeout needs no log message here, since the stores log that no master answers.
         if !fetch_rules(&masters, Instant::now() + REQUEST_TIMEOUT)

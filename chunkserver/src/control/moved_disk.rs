@@ -26,7 +26,7 @@ pub async fn take_over(server: &Server, shard: &ShardHandle) -> anyhow::Result<b
         return Ok(false);
     }
     let former = former.latest.credential;
-    let masters = credential::masters(former.cluster(), Some(former).into(), server.config.masters.clone());
+    let masters = credential::masters(former.cluster(), Some(former).into(), server.masters.addresses());
     let store = u128::from_str_radix(&shard.meta.uuid, 16)?;
     let request = MasterRequest::Access(AccessRequest::HandOver { store, to });
     let answer: Result<MasterReply, Unanswered> =

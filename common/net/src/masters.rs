@@ -184,6 +184,11 @@ impl Masters {
         *self.cluster.lock().expect("never poisoned")
     }
 
+    /// All addresses at which a master may be found: the configured ones, and those learned since.
+    pub fn addresses(&self) -> Vec<String> {
+        self.addrs.search_order(None)
+    }
+
     /// The addresses of all masters, as the leader has last named them; empty before that.
     pub fn members(&self) -> watch::Receiver<Vec<String>> {
         self.addrs.members()
