@@ -63,7 +63,9 @@ impl CallingProcess {
     /// not read the file.
     pub fn read_proc(self, file: &str) -> Option<String> {
         let is_seen = self.0 != 0 && is_proc_ours();
-        is_seen.then(|| std::fs::read_to_string(format!("/proc/{}/{file}", self.0)).ok()).flatten()
+        let bytes = is_seen.then(|| std::fs::read(format!("/proc/{}/{file}", self.0)))?.ok()?;
+        // The name of a program can have any bytes, and the kernel cuts it even within a character.
+        Some(String::from_utf8_lossy(&bytes).into_owned())
     }
 
     /// Whether the thread is in a rename system call; `None` if that is unknown.
@@ -325,6 +327,7 @@ mod tests {
         let waits = std::thread::spawn({
             let path = path.clone();
             move || {
+                std::fs::write("/proc/thread-self/comm", b"not UTF-8: \xff").unwrap();
                 let me = std::fs::read_link("/proc/thread-self").unwrap();
                 sender.send(me.file_name().unwrap().to_str().unwrap().parse().unwrap()).unwrap();
                 File::open(&path).unwrap().lock().unwrap();
