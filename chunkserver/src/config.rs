@@ -177,6 +177,11 @@ impl Config {
         if self.data.is_empty() {
             return Some("data: give at least one data directory".into());
         }
+        if usize::from(self.port) + self.data.len() > 65_536 {
+            return Some(
+                "port: each data directory takes the next port, up to 65535; choose a lower one".into(),
+            );
+        }
         if self.rack.is_empty() || self.rack.len() > 255 {
             return Some("rack: 1-255 bytes".into());
         }
@@ -244,6 +249,15 @@ mod tests {
         let found = with("data = ['d1', 'd1/']\nscrub_period_s = 14").unwrap().mistakes();
         assert!(found.len() == 2 && found[0].contains("the same directory"), "{found:?}");
         assert!(found[1].contains("every 14 seconds"), "{found:?}");
+    }
+
+    #[test]
+    fn the_ports_of_all_stores_exist() {
+        let with = |port| {
+            Config::parse(&format!("masters = ['m1:7000']\nrack = 'r'\ndata = ['a', 'b']\nport = {port}"))
+        };
+        assert!(with(65534).is_ok());
+        assert!(with(65535).unwrap_err().starts_with("port: "));
     }
 
     #[test]
