@@ -24,20 +24,20 @@
 
 mod overwrites;
 mod pages;
+mod refresh;
 mod released;
 mod rights;
-mod showing;
 
 use common::{Mutant, Span, Time};
 use overwrites::Overwrites;
 pub use overwrites::{Overtaken, Overwrite};
 use pages::Pages;
 pub use pages::Version;
+pub use refresh::{Action, Invalidation, KernelRefresh};
 #[expect(deprecated, reason = "programs may still use them")]
 pub use released::{Showing, ShowingNeed};
 use rights::KernelPermissions;
 pub use rights::Rights;
-pub use showing::{Action, Invalidation, KernelRefresh};
 use std::ops::Range;
 
 /// A length from a cache of the mount is at most this old.

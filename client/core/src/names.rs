@@ -4,11 +4,12 @@
 //!
 //! The caller sends the requests, replies to the kernel, and notifies the kernel.
 
-mod concerned;
+mod affected;
+mod kernel_entries;
 mod tables;
-mod told;
 
 use crate::write_behind::Page;
+pub use affected::affected_entries;
 use common::limits::{CACHE_MS, DRIFT_PERCENT, NAME_BYTES_MAX};
 use common::wire::cache::{
     CACHE_ANSWER_MS, CACHE_DIRECTORIES_MAX, CacheBegin, CacheDrop, CacheLease, CachePoll, CacheReply,
@@ -16,11 +17,10 @@ use common::wire::cache::{
 };
 use common::wire::client_master::{FileKind, SNAPSHOT_DIR};
 use common::{ChunkHandle, ClientId, FileId, Mutant, Span, Time};
-pub use concerned::affected_entries;
+use kernel_entries::KernelCacheEntries;
 use std::collections::{BTreeMap, BTreeSet};
 use tables::Tables;
 pub use tables::{CachedInode, NameLookup};
-use told::KernelCacheEntries;
 
 const LEASE: Span = Span::from_ms(CACHE_MS);
 const LINK_COUNT_TTL: Span = Span::from_ms(1000);
