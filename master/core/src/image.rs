@@ -111,7 +111,7 @@ enum Part {
     Moving(Vec<(ChunkHandle, StoreId)>),
     FilePolicies(Vec<(u32, Policy)>),
     /// A snapshot, the latest first. Its tree is encoded as the difference to the tree before it, which is
-    /// the live one for the first snapshot. The `Other...` parts that follow contain this difference.
+    /// the live one for the first snapshot. The `...Diff` parts that follow contain this difference.
     Snapshot(u64, SnapshotHead),
     InodesDiff(Vec<(FileId, Option<Inode>)>),
     DentriesDiff(Vec<(DirectoryAndName, Option<FileId>)>),
