@@ -32,7 +32,7 @@ use imbl::OrdMap;
 const SECRETS_KEPT: usize = 3;
 /// A secret is used for this long, in nanoseconds of the log's time.
 const SECRET_LIFETIME_NS: u64 = 600 * 1_000_000_000;
-/// Numbers of secrets start again after this many.
+/// Secrets are numbered modulo this value.
 const SECRET_NUMBERS: u8 = 128;
 
 /// A master or chunkserver with a certificate.
@@ -93,8 +93,8 @@ pub struct Access {
     pub(crate) gateways: OrdMap<ClientNumber, ()>,
     /// The clients that cannot destroy snapshots or the trash.
     pub(crate) history_keepers: HistoryKeepers,
-    /// The directories to which clients and S3 keys are limited, and how many each. Derived from `clients`
-    /// and `s3_keys`.
+    /// For each directory to which clients or S3 keys are limited, their number. Derived from `clients` and
+    /// `s3_keys`.
     pub(crate) roots: OrdMap<FileId, u32>,
 }
 
@@ -137,8 +137,8 @@ impl Access {
         &self.secrets
     }
 
-    /// Whether the leading master has to add a secret for capabilities. `now_ns` is the log's time. Only clients
-    /// that are limited need them.
+    /// Whether the leader must add a secret for capabilities at this log time. Only limited clients need
+    /// capabilities.
     pub fn needs_secret(&self, now_ns: u64) -> bool {
         let is_old =
             |(_, added_ns, _): &(u8, u64, Secret)| now_ns.saturating_sub(*added_ns) >= SECRET_LIFETIME_NS;
@@ -169,8 +169,8 @@ impl Access {
         self.authorities.first()
     }
 
-    /// The authority that signs for a member. Masters keep a certificate of the earliest one until a rotation
-    /// has ended: clients that were away do not know the latest one yet, and ask a master for it.
+    /// The authority that signs for a member. Masters keep a certificate of the oldest authority until a
+    /// rotation ends, because clients that were offline must reach a master to learn of the new authority.
     pub fn authority_for(&self, who: Principal) -> Option<&AuthorityKey> {
         match who {
             Principal::Master(_) => self.authorities.last(),
@@ -218,7 +218,7 @@ impl Access {
         masters.chain(servers).chain(clients).find(|(_, known)| known == key).map(|(who, _)| who)
     }
 
-    /// All members after this one: masters, then chunkservers, then clients. `now_ns` is the log's time.
+    /// The members after `after`, in the order masters, chunkservers, clients. `now_ns` is the log's time.
     pub fn members_after(&self, after: Option<Principal>, now_ns: u64) -> impl Iterator<Item = MemberItem> {
         let item = move |who, key: &PublicKey, name: &str| MemberItem {
             who,
@@ -264,7 +264,7 @@ impl Access {
         clients.chain(keys).take(limit).collect()
     }
 
-    /// Whether this is a member or an S3 key.
+    /// Whether `who` is a member or an S3 key.
     fn has(&self, who: Principal) -> bool {
         self.key_of(who).is_some() || matches!(who, Principal::Client(id) if self.s3_keys.contains_key(&id))
     }
@@ -391,9 +391,9 @@ impl Metadata {
         }
     }
 
-    /// Whether a caller was removed, or is not the member that it names. This is certain even if the state is
-    /// old. A member that is newer than the state is not refused, and neither is a master with an unknown key:
-    /// masters replace their keys.
+    /// Whether a caller was removed, or presents the wrong key. `true` is reliable even on a stale state, so
+    /// the result is `false` for a member that is newer than the state, and for a master with an unknown key,
+    /// which it may have replaced.
     pub fn is_removed(&self, caller: &PeerIdentity) -> bool {
         let PeerIdentity::Member { who, key } = caller else { return false };
         match self.access.key_of(*who) {
@@ -450,7 +450,7 @@ impl Metadata {
             AccessCommand::Remove { who } => {
                 self.remove_member(*who);
                 if !matches!(who, Principal::Client(_)) {
-                    // A server that joined with a stolen token would come back with it.
+                    // Revoke all tokens, or a server that joined with a stolen one could join again.
                     self.access.tokens = OrdMap::new();
                 }
                 MasterReply::Done
@@ -494,7 +494,7 @@ impl Metadata {
 
     fn found_authority(&mut self, authority: &AuthorityKey, members: &[Founder]) -> Answer<MasterReply> {
         if let Some(known) = self.access.authority() {
-            // Each new leader repeats this until it has seen the authority.
+            // Each new leader proposes the authority until it finds one in the state.
             require(known.public == authority.public, Code::Exists, "the cluster has an authority")?;
             return Ok(MasterReply::Done);
         }

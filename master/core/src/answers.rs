@@ -1,5 +1,5 @@
-//! How the requests of clients are answered: queries from the state, and changes exactly once. It owns
-//! `Clients`, the remembered answers, and leaves the changes themselves to the folders below.
+//! Answers clients: queries from the state, and changes exactly once. This folder owns `Clients`; other
+//! folders apply the changes.
 
 pub(crate) mod conditions;
 pub(crate) mod exactly_once;

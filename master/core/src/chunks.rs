@@ -26,8 +26,8 @@ impl Metadata {
         self.chunks.get(&handle)
     }
 
-    /// The configuration of a chunk. The leader sets `wait_ms`, since only it knows how long leases still
-    /// last. For a coded chunk, only clients may get it.
+    /// The configuration of a chunk, without `wait_ms`, which only the leader knows. Stores need
+    /// `config_for_store`, which differs for coded chunks.
     pub fn config(&self, handle: ChunkHandle) -> Answer<ChunkConfig> {
         let chunk = self.chunks.find(handle)?;
         if let Some(coded) = self.coded_config(handle, chunk) {

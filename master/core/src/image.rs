@@ -166,7 +166,8 @@ enum Part {
     /// `Tree::tags`. Empty before `Feature::Objects`, because earlier builds cannot decode these parts.
     Tags(Vec<(FileId, ContentTag)>),
     TagsDiff(Vec<(FileId, Option<ContentTag>)>),
-    /// Some bytes of another part that is longer than `PART_BYTES_MAX`. Earlier builds can decode neither.
+    /// A slice of a part that exceeds `PART_BYTES_MAX`. Earlier builds can decode neither the slice nor such
+    /// a part.
     Fragment {
         bytes: Vec<u8>,
         is_last: bool,

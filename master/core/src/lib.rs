@@ -83,8 +83,8 @@ pub type Answer<T> = Result<T, Refusal>;
 
 pub const ROOT: FileId = FileId::ROOT;
 
-/// The whole state of the masters. Its methods are the operations that span several parts. Each part with
-/// more than one table keeps these private, and its methods get only the other parts that they need.
+/// The whole state of the masters, with the operations that span several components. Each component keeps its
+/// tables private, and gets the other components that it needs as arguments.
 #[derive(Clone, Debug)]
 pub struct Metadata {
     /// The state machine version in effect. It is 0, which means the same as 1, until the masters of a new
@@ -106,8 +106,8 @@ pub struct Metadata {
     trash: Trash,
     unnamed: Unnamed,
     ledger: Ledger,
-    /// For an inode without a name: the nearest directory above it that a client was limited to when the inode
-    /// lost its name. Empty while no client is limited.
+    /// For each unnamed inode, the nearest client root above it when it lost its name. Empty while no client
+    /// is limited.
     homes: OrdMap<FileId, FileId>,
     stores: Stores,
     chunks: Chunks,
@@ -257,7 +257,7 @@ impl Metadata {
             }
             Command::EndRepair { handle, attempt } => {
                 if self.repairs.end(*handle, *attempt).is_some() {
-                    // If the attempt was part of a move, that ends as well. Another one may follow later.
+                    // A failed attempt also ends the move that it was part of.
                     self.repairs.end_move(*handle);
                 }
                 store(Ok(StoreReply::Done))

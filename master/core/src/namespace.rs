@@ -53,9 +53,8 @@ impl Metadata {
         by: Option<&Limits>,
     ) -> MasterReply {
         let change = describe_mutation(mutation);
-        // Missing directories are created before all reasons for a refusal are checked. After a refusal, the
-        // old state is restored. Copying it takes no time, but makes the changes that follow slower, so it is
-        // copied only where this can happen.
+        // A change can be refused after it has created missing directories, so keep a clone for the rollback.
+        // Clone only in that case: while a clone exists, each write must copy shared nodes.
         let undoes = self.rules.has(Feature::RefusalsChangeNothing)
             && change.paths.iter().any(|used| self.makes_parents(used));
         let moves_links = self.may_move_links(mutation, &change);
@@ -469,7 +468,8 @@ impl Metadata {
         if named && !self.rules.has(Feature::TrashKeepsNames) {
             return;
         }
-        // For a file that has other names, the directory decides which limited clients may see this one.
+        // For a hard link, the path starts at its directory, which decides which limited clients see the
+        // trash entry.
         let path = if named { entry_path(parent, name) } else { path.to_vec() };
         let quota = self.quotas_to_charge(parent).first().copied();
         self.trash.add((self.clock_ns, old), Trashed { path, deleted_ns: now }, quota);

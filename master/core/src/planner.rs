@@ -1,11 +1,14 @@
-//! The planner answers one question: where should this chunk be? It compares the stores of a chunk with what its policy asks,
-//! and names the most urgent step, or the reason why there is none. Repairs, drains, the spread over racks, labels and the
-//! balance are all such steps. It changes nothing, and runs only in the leader, outside `Metadata::apply`. So a better plan
-//! needs no new state machine version.
+//! Decides where each chunk should be. The planner compares a chunk's stores with its policy, and names the
+//! most urgent step, or why none is possible. Steps cover repairs, drains, rack spread, labels and balance.
+//! The planner runs only in the leader, outside `Metadata::apply`, so changing it needs no new state machine
+//! version.
 //!
-//! The steps never form a cycle. Once a chunk has all its replicas on stores that stay, each step leaves
-//! fewer of them outside their label; or as many, and fewer that share a server or rack; or as many, and brings the shares in
-//! use of two stores closer together.
+//! Steps never form a cycle. Once all replicas are on stores that stay, each step reduces one of these
+//! measures without raising an earlier one:
+//!
+//! 1. the replicas outside the chunk's label,
+//! 2. the replicas that share a server or rack,
+//! 3. the difference in utilization between two stores.
 
 mod commands;
 pub(crate) mod forms;
@@ -68,7 +71,7 @@ impl Flaw {
 pub enum Step {
     /// Remove these replicas.
     Remove(Vec<StoreId>),
-    /// This replica becomes the primary, so that it can be copied, or the present one replaced.
+    /// Make this replica the primary, so that it can be the copy source, or the old primary can be replaced.
     Lead(StoreId),
     Copy {
         target: StoreId,

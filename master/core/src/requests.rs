@@ -116,8 +116,8 @@ pub(crate) enum PathUse {
     Moves,
 }
 
-/// How a request uses a file that it names by its id. That needs no delegation: the client has looked the
-/// file up before.
+/// How a request uses a file that it names by id. Such a use never conflicts with a delegation, since the
+/// client has already looked the file up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FileUse {
     /// Reads or locks the file, which may be in a snapshot.

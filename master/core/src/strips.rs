@@ -1,5 +1,5 @@
-//! Coded chunks: the jobs that give a chunk strips, rebuild one, or give it replicas again; and which files
-//! are coded. This folder owns no state but the policies. It changes that of `chunks`, and of files only seals a chunk.
+//! Erasure coding: the policies, and the jobs that encode a chunk, rebuild a strip, or decode a chunk. This
+//! folder owns only the policies. It changes `chunks`, and touches files only to seal a chunk.
 
 pub(crate) mod jobs;
 pub(crate) mod policy;

@@ -110,7 +110,8 @@ impl Metadata {
             drop(parts);
             let Policy { mut replication, label, .. } = self.tree.policy_of(id);
             let own = self.file_policies[&self.tree.inodes()[&id].policy].clone();
-            // The administrator may know only one name of a file, and must not take replicas from the others.
+            // Never lower the replication of a hard-linked file: the administrator may not know its other
+            // names.
             if self.tree.names(id) > 1 {
                 let directories = self.tree.parents(id).into_iter().take(DIRECTORIES_MAX);
                 replication =

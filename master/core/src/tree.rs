@@ -127,7 +127,7 @@ impl Tree {
         let mut at = from;
         for name in names {
             let child = self.child(at, name);
-            // Only directories have entries, so a name that is found saves a search for the inode.
+            // Only directories have entries, so the parent's type is checked only if the name is missing.
             require_at(child.is_some() || self.is_directory(at), Code::NotADirectory, path)?;
             at = or_not_found(child, path)?;
         }
@@ -227,7 +227,6 @@ impl Tree {
         (child, true)
     }
 
-    /// The number of names of an inode.
     pub fn names(&self, id: FileId) -> u32 {
         let named = u32::from(self.inodes[&id].parent != NOWHERE);
         let several = self.extras.get(&id).map_or(0, |e| e.names.iter().map(|(_, count)| *count).sum());
@@ -371,8 +370,8 @@ impl Tree {
         };
         let (atime, mtime) = (at(atime), at(mtime));
         if let Some(mtime) = mtime {
-            // Without an access time of its own, an inode shows its modification time in its place (`attr`).
-            // That must not change here, so the old time is stored.
+            // An inode without a stored access time reports its modification time instead. Store the old
+            // value, so that the access time does not change.
             let before = self.inodes[&id].mtime_ns;
             self.keep_atime(id);
             if atime.is_none() && before != mtime {

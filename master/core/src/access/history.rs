@@ -24,7 +24,7 @@ use imbl::OrdMap;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HistoryKeepers {
     clients: OrdMap<ClientNumber, ()>,
-    /// Whether a change by such a client is being applied. False between log entries.
+    /// Whether a change by one of `clients` is being applied. False between log entries.
     is_acting: bool,
 }
 

@@ -8,8 +8,7 @@ use common::{ClientNumber, Code, Feature, Principal, PublicKey};
 
 /// How long a join token is valid, in nanoseconds of the log's time.
 const TOKEN_LIFETIME_NS: u64 = 3600 * 1_000_000_000;
-/// A token that admits masters does so until the cluster has this many, or one more than it had when the
-/// token was made.
+/// A token for masters lets the cluster grow to this many masters, or by one if it has that many already.
 const MASTERS_DEFAULT: u64 = 3;
 const TOKENS_MAX: usize = 1024;
 

@@ -293,9 +293,9 @@ impl Metadata {
         Ok(())
     }
 
-    /// Checks a `PrimarySilent` report. It names no snapshot, so the chunk is also accepted if it serves any
-    /// snapshot that the client may read. If a fork serves that snapshot instead, the chunk may belong to
-    /// anybody by now.
+    /// Checks a `PrimarySilent` report. The report names no snapshot, so the chunk may belong to any snapshot
+    /// that the client can read. A chunk that a fork has replaced in the snapshot does not count: another
+    /// tenant may own it by now.
     pub(crate) fn limit_silence_report(&self, by: &Limits, request: &mut MasterRequest) -> Answer<()> {
         let MasterRequest::PrimarySilent { handle, .. } = *request else { return no_right(by.client) };
         let serves =
@@ -449,8 +449,8 @@ impl Metadata {
         }
     }
 
-    /// Whether a quota that refuses a change may also count what lies outside the root: one above the root, or
-    /// one of another directory in which the file has a name, too.
+    /// Whether the quota that refused a change may count files outside the client's root: it is above the
+    /// root, or belongs to another directory with a hard link to the file.
     fn is_foreign_quota(&self, by: &Limits, mutation: &Mutation) -> bool {
         let written = describe_mutation(mutation).files.into_iter().find(|(_, how)| *how == FileUse::Writes);
         let owner = written.and_then(|(file, _)| self.tree.inodes().get(&file)).map(|inode| inode.parent);
@@ -460,8 +460,8 @@ impl Metadata {
 
     // --- the client roots of deleted inodes ---
 
-    /// An inode has lost its last name, which was in this directory: remembers the nearest root of a client
-    /// above it. The directory itself may be deleted for good while a program still has the file open.
+    /// Records the nearest client root above `directory`, in which the inode has lost its last name. The
+    /// directory itself may be purged while the file is still open.
     pub(crate) fn remember_home(&mut self, inode: FileId, directory: FileId) {
         if self.access.roots.is_empty() {
             return;

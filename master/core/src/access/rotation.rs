@@ -13,14 +13,14 @@ impl Access {
         self.authorities.len() > 1
     }
 
-    /// Whether the masters know which members have a certificate of the latest authority: during a rotation, and after
-    /// one that has ended by `Feature::RotationEndsTokens`. Each rotation gives the masters new keys, so the list is not empty then.
+    /// Whether `renewed` is complete: during a rotation, and with `Feature::RotationEndsTokens` also after
+    /// it. In the second case the list is not empty, since it contains the masters.
     pub fn knows_renewed(&self) -> bool {
         self.is_rotating() || !self.renewed.is_empty()
     }
 
-    /// Whether a member loses its access when the rotation ends, or has lost it by that: a chunkserver or client that has
-    /// not shown a certificate of the latest authority yet, or, during the rotation, a master without a new key.
+    /// Whether a member has missed the rotation, and so has no access once it ends: a chunkserver or client
+    /// without a certificate of the latest authority, or, during the rotation, a master without a new key.
     pub fn is_outdated(&self, who: Principal) -> bool {
         let is_asked = match who {
             Principal::Master(_) => self.is_rotating(),
@@ -101,8 +101,8 @@ impl Access {
             self.renewed = Default::default();
             return;
         }
-        // A token names the earlier authority, but the masters check only its secret: with the name of the latest one in
-        // its text, it would still admit a host.
+        // Revoke all tokens. The masters check only a token's secret, so an old token would still work if its
+        // holder edited the authority in it.
         self.tokens = Default::default();
     }
 }

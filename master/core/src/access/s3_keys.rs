@@ -63,12 +63,12 @@ impl Metadata {
         }
     }
 
-    /// The valid S3 keys after this one whose directories lie within that of the caller, with their secrets.
-    /// `now_ns` is the log's time.
+    /// The valid S3 keys after `after` that lie within the caller's directory, with their secrets. `now_ns`
+    /// is the log's time.
     ///
     /// # Errors
-    /// The caller is no gateway. Any other client, an administrator too, could use the secrets after its own
-    /// removal, and nobody would know that they have to be replaced.
+    /// The caller is no gateway. Any other client, even an administrator, could keep using the secrets after
+    /// its removal, unnoticed.
     pub fn s3_keys_for(
         &self,
         caller: &PeerIdentity,
@@ -98,8 +98,8 @@ impl Metadata {
         }))
     }
 
-    /// The S3 keys after this one, without their secrets: all, or those that a gateway gets. A client that is
-    /// no gateway gets none. `now_ns` is the log's time.
+    /// The S3 keys after `after`, without secrets: all, or only those that the gateway `known_to` receives.
+    /// `now_ns` is the log's time.
     pub fn s3_key_items(
         &self,
         known_to: Option<ClientNumber>,

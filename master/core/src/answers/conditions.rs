@@ -12,8 +12,8 @@ impl Metadata {
             Condition::Before(ns) if entry.wall_ns >= ns => {
                 Err(Refusal::new(Code::Busy, "the change has reached the masters too late"))
             }
-            // Once a chunk is deleted, nobody can say who its last primary was. A former one would confirm the truncation
-            // while its successor still acknowledges writes.
+            // The client must know the current primaries, since the masters forget them with the chunks. A
+            // former primary would confirm the truncation while its successor still acknowledges writes.
             Condition::Epochs(known)
                 if self.epochs_of_affected_chunks(change).is_some_and(|present| present != known)
                     && !Mutant::CutWithOldEpoch.on() =>

@@ -37,8 +37,8 @@ impl Clients {
         self.0.extend(list);
     }
 
-    /// Forgets answers that grant delegations, because all of these have ended. A client that repeats such a
-    /// request must not take the first answer for a new delegation.
+    /// Forgets the answers that granted delegations, after all delegations have ended. Otherwise a retry
+    /// would seem to grant one again.
     pub fn forget_granted(&mut self) {
         let is_grant = |answer: &MasterReply| {
             let delegated = matches!(
@@ -85,7 +85,7 @@ impl Metadata {
             }
             Some(client) => client.clone(),
             None if lowest == 1 => ClientAnswers { lowest: 1, answers: vec![], seen_ns: 0 },
-            // A client cannot distinguish this from the refusal for lock delegations that have ended.
+            // Earlier versions use the same code as for lock delegations that have ended.
             None if !self.rules.has(Feature::ForgottenClients) => {
                 return MasterReply::refused(Code::ClientEnded, request);
             }

@@ -2,7 +2,6 @@
 
 use common::{ErasureCode, StoreId};
 
-/// The stores of a chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Holders<'a> {
     /// Each store has the whole chunk.

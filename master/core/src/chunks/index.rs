@@ -30,7 +30,7 @@ fn key_of(chunk: &Chunk) -> SetAndWant {
     (chunk.set, chunk.want)
 }
 
-/// The lowest handle from which an offset of 4 bytes can reach this one: the first run begins there.
+/// The lowest base from which a 4-byte offset can reach `handle`.
 fn first_base(handle: ChunkHandle) -> u64 {
     handle.0 & !u64::from(u32::MAX)
 }
@@ -127,8 +127,8 @@ impl ChunkIndex {
         }
     }
 
-    /// Adds the next run to a small one, if both together are small. Otherwise a few chunks that outlive the
-    /// others would take a run each.
+    /// Merges a short run with the next one if the result is at most half full. Otherwise each long-lived
+    /// chunk could end up in a run of its own.
     fn merge(&mut self, key: RunKey, len: usize) {
         let Some((next, more)) = self.runs.get_next(&(key.0, key.1, key.2 + 1)) else { return };
         let is_near = (next.0, next.1) == (key.0, key.1)
@@ -148,7 +148,7 @@ impl ChunkIndex {
         self.counts.iter().map(|(key, count)| (*key, *count))
     }
 
-    /// The chunks of a set after this one, by increasing handle.
+    /// The chunks of a replica set with handles above `after`, in order.
     pub fn after(&self, of: SetAndWant, after: ChunkHandle) -> impl Iterator<Item = ChunkHandle> {
         let first = self.run_before(of, after).unwrap_or((of.0, of.1, after.0));
         let runs = self.runs.range(first..=(of.0, of.1, u64::MAX));

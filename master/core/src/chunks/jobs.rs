@@ -14,8 +14,8 @@ pub enum Job {
         /// A bit for each of the plan's targets that has reported.
         built: u16,
     },
-    /// The chunk has replicas again, but they may not have recorded that. A recovery of the masters would not count them, so
-    /// the strips stay as old copies until the primary has taken over.
+    /// The chunk has replicas again, but their stores may not have recorded that yet, so a recovery of the
+    /// masters would ignore them. The strips stay as old copies until the primary has taken over.
     Settling {
         /// The label of the old strips, if they are known to contain all writes acknowledged before the
         /// takeover.

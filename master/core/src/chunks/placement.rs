@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 pub const SCATTER_WIDTH: usize = 16;
 /// A store counts as average if its use exceeds the average by at most this, in thousandths of its capacity.
 const AVERAGE_SLACK_PERMILLE: u64 = 5;
-/// A store comes after others if it has recently got more than this many times the average of new chunks, and more than two.
+/// A store is avoided if its recent chunks exceed the average by this factor, and number more than two.
 const RECENT_FACTOR_MAX: u64 = 4;
 
 /// The inputs to placement that come with a request: the client's rack, and a random number that breaks ties.
@@ -44,11 +44,8 @@ struct Score {
     /// The store has recently got far more chunks than the average. Otherwise a new server among full ones would get a replica
     /// of each new chunk.
     many_recent: bool,
-    /// The store is fuller than the average.
     above_average: bool,
-    /// Chunks that were placed there recently.
     recent: u32,
-    /// Used thousandths of its capacity.
     permille: u64,
     tie: u64,
 }
@@ -77,7 +74,7 @@ pub(crate) fn place_within(state: &Metadata, request: &PlacementRequest, room: U
     let mut chosen = vec![];
     choose(state, request, &stores(false).collect::<Vec<_>>(), &mut chosen);
     if chosen.len() < request.replicas && state.rules.has(Feature::DrainsFillIn) {
-        // A server that was reported as empty may be removed at any moment.
+        // Skip drained servers that are empty already: an administrator may remove them at any moment.
         let has_chunks = |server: ServerId| {
             let is_there = |id: &StoreId| state.store(*id).is_some_and(|store| store.server == server);
             state.chunks.sets().any(|(holders, _)| holders.stores().iter().any(is_there))

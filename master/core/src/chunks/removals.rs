@@ -13,7 +13,8 @@ pub(crate) struct RemovalTables {
     /// Replicas that were removed from a chunk while their store had this lease, under which it might still
     /// serve them. An entry stays until the store confirms the removal or the lease ends.
     pub unconfirmed: OrdMap<(StoreId, ChunkHandle), (Epoch, SessionId)>,
-    /// Copies from before this epoch, which stores must delete. An entry stays until the store confirms it.
+    /// For each store and chunk: copies from before this epoch must be deleted. An entry stays until the
+    /// store confirms the deletion.
     pub deletions: OrdMap<(StoreId, ChunkHandle), Epoch>,
     /// Stores that may hold an old copy of a chunk of which they are no replica.
     pub old_copies: OrdMap<(ChunkHandle, StoreId), ()>,
@@ -169,9 +170,8 @@ impl Metadata {
         &self.removals
     }
 
-    /// The instructions that a store has not confirmed yet, at most `limit`: first removals, then deletions.
-    /// Also says whether these are all removals, because the store's lease is extended only then. Deletions
-    /// can wait.
+    /// Up to `limit` unconfirmed instructions for a store: removals, then deletions. The flag says that no
+    /// removal was left out; only then may the store's lease be extended.
     pub fn removals_for(&self, store: StoreId, limit: usize) -> (Vec<ReplicaRemoval>, bool) {
         let RemovalTables { unconfirmed, deletions, .. } = &self.removals.tables;
         let instruction = |handle, epoch, discard| ReplicaRemoval { handle, epoch, discard };

@@ -14,13 +14,13 @@ use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Chunk {
-    /// The number of its configuration. Each change of the replicas or the primary raises it, and so does a
-    /// takeover by the same primary.
+    /// The number of the chunk's configuration. It increases when the replicas or the primary change, and
+    /// with each takeover.
     pub epoch: Epoch,
     /// Length in bytes: final if the chunk is sealed, else as last reported.
     pub length: u64,
     pub file: FileId,
-    /// The number of its replica set, or of the list of the stores of its strips (`Chunks::holders`).
+    /// The id of the chunk's list of stores (`Chunks::holders`).
     pub set: u32,
     /// The replica that orders the writes.
     pub primary: StoreId,
@@ -281,7 +281,7 @@ impl Metadata {
             && (self.scatter(a) >= SCATTER_WIDTH || self.scatter(b) >= SCATTER_WIDTH)
     }
 
-    /// The number of other stores that this one shares chunks with.
+    /// The number of other stores with which `store` shares chunks.
     pub fn scatter(&self, store: StoreId) -> usize {
         self.chunks.partners.range((store, StoreId(0))..=(store, StoreId(u32::MAX))).count()
     }

@@ -13,7 +13,7 @@ fn minute_of(wall_ns: i64) -> i64 {
 pub struct LoadHistory(OrdMap<i64, Minute>);
 
 impl LoadHistory {
-    /// Whether the minute of this time has its record.
+    /// Whether the minute that contains `wall_ns` has a record.
     pub fn has(&self, wall_ns: i64) -> bool {
         self.0.contains_key(&minute_of(wall_ns))
     }
@@ -25,7 +25,8 @@ impl LoadHistory {
         day.map(|(minute, load)| ((now - minute) as u32, *load)).collect()
     }
 
-    /// Adds a record, and drops those of other days. The clock may have been set back, so these can also be later ones.
+    /// Adds a record, and drops those that are a day or more away: also future ones, since the clock may have
+    /// been set back.
     pub(crate) fn add(&mut self, wall_ns: i64, load: Minute) {
         let now = minute_of(wall_ns);
         self.0.insert(now, load);

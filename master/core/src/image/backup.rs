@@ -30,7 +30,7 @@ pub struct Description {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Invalid {
     NoBackup,
-    /// A different version of Cairn wrote it.
+    /// Another version of Cairn wrote the backup.
     Version,
     /// The file is truncated, or some of its bytes have changed.
     Damaged,
@@ -50,8 +50,8 @@ impl std::fmt::Display for Invalid {
 
 impl std::error::Error for Invalid {}
 
-/// Reads the next bytes of a backup: exactly this many, or fewer only at its end. The number can be that of a damaged
-/// record, so memory should be taken only for bytes that exist.
+/// Reads the given number of bytes of a backup, or fewer at its end. The number may come from a damaged
+/// record, so do not allocate that much in advance.
 pub type Read<'a> = dyn FnMut(usize) -> Result<Vec<u8>, String> + 'a;
 
 impl Description {

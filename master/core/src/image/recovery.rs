@@ -21,7 +21,7 @@ use common::{ChunkHandle, Epoch, Feature, FileId, Mutant, PublicKey, Refusal, Ru
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The directory for chunks that no file refers to. They belong to the files that were created last.
+/// The directory for chunks that no file refers to, because their files are newer than the recovered state.
 pub const FOUND: &str = "/lost+found";
 /// Upper bounds on how many ids the lost masters assigned after the recovered state. New ids skip that many.
 /// Ids of files and snapshots have fewer bits to spare.
@@ -329,8 +329,8 @@ impl Metadata {
         self.stores.begin_generation(generation, members, begun * IDS_SKIPPED);
         self.stores.keys().for_each(|id| self.removals.confirm_all(*id));
         self.repairs.begin_generation(begun * IDS_SKIPPED);
-        // Forks that were completed since have data that is nowhere else. Their copies become files like
-        // those of other unknown chunks.
+        // Forks that were completed after this state hold unique data. Like other unknown chunks, they become
+        // files in `FOUND`.
         self.snapshots.begin_generation(begun * SNAPSHOT_IDS_SKIPPED);
         self.clones.clear();
         for holder in self.locks.holders().collect::<Vec<_>>() {
@@ -491,8 +491,8 @@ impl Metadata {
         }
     }
 
-    /// Whether the only copy that is left may lack changes, although nobody knows of a later configuration:
-    /// its store could have been removed while it was away, if the lost ones were enough to go on.
+    /// Whether the only surviving copy may lack writes: the lost stores could have removed it from the chunk
+    /// and continued in an epoch of which no record is left.
     fn may_lack_writes(&self, copies: &ReportedCopies, members: &[StoreId]) -> bool {
         let mut others = copies.config.iter().flat_map(|config| &config.members);
         members.len() == 1 && others.any(|member| self.is_declared_lost(*member))

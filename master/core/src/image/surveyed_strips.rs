@@ -77,8 +77,9 @@ impl SurveyedStrips {
         })
     }
 
-    /// Whether a strip with this label was removed after all epochs in which the chunk is known to have had such strips.
-    /// Then the chunk has got replicas, unless the strip has only moved to a store that is lost.
+    /// Whether a strip with this label was removed after the last epoch in which the chunk is known to have
+    /// been coded. If so, the chunk was converted to replicas, or the strip moved to a store that is now
+    /// lost.
     pub fn were_replaced(&self, label: Epoch, state: &Metadata, handle: ChunkHandle) -> bool {
         let of_label = || self.strips.iter().filter(|(_, strip)| strip.label == label);
         // A job that builds a strip ends with a switch to that strip, in the next epoch.

@@ -32,13 +32,11 @@ const RETRY_DELAY: Span = Span::from_ms(20);
 pub struct CacheBounds {
     /// Maximum number of pairs of a mount and a directory. Each takes about 50 bytes.
     pub pairs: usize,
-    /// Maximum number of directories of a mount.
     pub directories: usize,
     /// After this many invalidations within a second, a directory is hot: mounts stop caching its files.
     pub hot_invalidations: u32,
     /// How long a directory stays hot the first time. The time doubles with each repeat, up to `hot_max`.
     pub hot: Span,
-    /// The longest time for which a directory stays hot.
     pub hot_max: Span,
     /// A mount that makes changes wait for its lease to expire this often within `slow_within` is denied a
     /// lease.
@@ -76,7 +74,7 @@ pub struct Author {
 pub struct CacheLeases {
     term: u64,
     bounds: CacheBounds,
-    /// The last number of a lease or a change.
+    /// The last number assigned. Leases and changes share this counter.
     last: u64,
     leases: BTreeMap<u64, Lease>,
     /// The present lease of each mount.

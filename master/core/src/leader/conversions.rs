@@ -159,7 +159,7 @@ pub struct Conversions {
     /// Conversions pause while any chunk would not survive another loss, because its repair needs the disks.
     is_paused: bool,
     queue: BTreeSet<ChunkHandle>,
-    /// The chunk that was last taken from the queue. The next one follows it, so that each has its turn.
+    /// The queue is served round-robin, starting after this chunk.
     last_taken: ChunkHandle,
     /// How many chunks may still be considered in this round.
     budget_left: usize,
@@ -236,7 +236,7 @@ impl Conversions {
             let can_place = |code: Option<ErasureCode>| {
                 let stores = stores.get_or_insert_with(|| self.view(state));
                 let lack = || stores_for(Planner::new(state, stores), handle, code).err();
-                // Chunks of a similar length have the same answer.
+                // Chunks of similar length share one cached placement result.
                 let kind = (
                     code,
                     state.wanted_label(handle, chunk, wall_ns),
@@ -401,9 +401,9 @@ fn stores_for(
     }
 }
 
-/// The erasure policy of a chunk's file, and the time of its last data change. An unnamed file has none,
-/// since it may be an upload whose writer decides the length. A file that only a snapshot has gets the policy
-/// of its directory there.
+/// The erasure policy of a chunk's file, and the time of its last data change. An unnamed file has no policy,
+/// since its writer may still declare its length. A file that exists only in a snapshot gets the policy of
+/// its directory in that snapshot.
 fn policy_of(
     state: &Metadata,
     handle: ChunkHandle,

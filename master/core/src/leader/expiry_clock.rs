@@ -15,7 +15,7 @@ const OUTAGE_MIN_NS: u64 = REPORT_NS / 2;
 pub struct ExpiryClock {
     /// When the leader last had a majority.
     last_quorum_ns: Option<u64>,
-    /// After an outage the clock shows the start of this range, until its end.
+    /// The log times during which the clock stands still, at the start of the range.
     stopped_ns: std::ops::Range<u64>,
 }
 

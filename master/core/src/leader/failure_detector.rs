@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 
 /// Reports about a live store are believed when they have continued for this long.
 const CONFIRMED_AFTER: Span = Span::from_ms(2000);
-/// A primary that has reported two live stores for this long, which nobody else reports, is faulty itself.
-/// Reports about a slow store, or one that is suspected already, are also believed after this time.
+/// The shorter confirmation time for reports about a slow or already suspected store. After this time, a
+/// primary that alone reports two live stores also counts as faulty itself.
 const CONFIRMED_EARLY_AFTER: Span = Span::from_ms(1000);
 /// Reports that are not repeated within this time have ended. Primaries repeat them every 100 ms, for several
 /// replicas in turn, and those about corrupt copies twice a second.
@@ -19,8 +19,8 @@ const SLOW_DISK_REPORT_TIMEOUT: Span = Span::from_ms(500);
 /// A slow store may take itself out of service only if at most 1/n of all stores are down or slow, itself
 /// included. A single store always may.
 const SELF_FENCED_SHARE: usize = 8;
-/// How long a store is suspected. If it fails again before it was well for as long as it was last suspected,
-/// the time is doubled, at most `DOUBLINGS_MAX` times.
+/// How long a store is suspected at first. The period doubles, up to `DOUBLINGS_MAX` times, if the store
+/// fails again within one period after the suspicion has ended.
 const SUSPECTED_FOR: Span = Span::from_ms(10_000);
 const DOUBLINGS_MAX: u32 = 6;
 
@@ -135,9 +135,9 @@ impl FailureDetector {
         verdict
     }
 
-    /// A store reports that an operation of its disk has taken `late` so far. Returns whether the store has
-    /// to take itself out of service. It need not if other disks are slow, too: then other stores would do no
-    /// better. `down` of the `stores` stores are down.
+    /// Whether a store whose disk operation has taken `late` so far must take itself out of service. It stays
+    /// if too many other stores are slow or down. `stores` counts all stores, and `down` those without a
+    /// lease.
     pub fn should_self_fence(
         &mut self,
         now: Time,
@@ -172,8 +172,8 @@ impl FailureDetector {
         self.suspects.get(&store).is_some_and(|suspicion| now.since(suspicion.at) < suspicion.length())
     }
 
-    /// Whether a store has been suspected for long enough. If an earlier leader began that, the time starts
-    /// now.
+    /// Whether a store has been suspected for long enough. A suspicion from an earlier term counts from the
+    /// first call.
     pub fn is_suspicion_over(&mut self, now: Time, store: StoreId) -> bool {
         let suspicion = self.suspects.entry(store).or_insert(Suspect { at: now, doublings: 0 });
         now.since(suspicion.at) > suspicion.length()

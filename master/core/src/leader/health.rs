@@ -33,8 +33,8 @@ const RESTART_MS: u64 = 60_000;
 const STALLED_MS: u64 = 15 * 60_000;
 /// Mixed versions are reported after this many milliseconds, by which an upgrade should be complete.
 const MIXED_VERSIONS_MS: u64 = 24 * 3_600_000;
-/// A scrub is late after one and a half periods, but not before this many milliseconds: a shorter period only means
-/// that it should never pause.
+/// A scrub is late after one and a half periods, but at least this many milliseconds. A very short period
+/// only asks for continuous scrubbing.
 const SCRUB_LATE_MIN_MS: u64 = 7 * 24 * 3_600_000;
 /// Corrupt copies are reported for this time, in milliseconds.
 pub const CORRUPTION_MS: u64 = 24 * 3_600_000;
@@ -255,8 +255,8 @@ impl HealthCheck<'_> {
         (policy, wanted.into())
     }
 
-    /// The total and the free space for files with all their replicas; and whether no new chunk can be
-    /// placed, not even with fewer.
+    /// The space for fully replicated files, and whether the cluster is too full even for a chunk with the
+    /// minimum of replicas.
     fn space_for_files(&self) -> (Space, bool) {
         let (policy, wanted) = self.root_policy();
         let least = wanted.min(MIN_REPLICAS as u64);
@@ -278,8 +278,8 @@ impl HealthCheck<'_> {
             || self.low_labels().next().is_some()
     }
 
-    /// The policies, for new or cold files, whose label differs from the root's and is low on space, each
-    /// with its space.
+    /// The policies for new or cold files whose label is low on space, each with that space. The root
+    /// directory's label is left out.
     fn low_labels(&self) -> impl Iterator<Item = (Policy, Space)> {
         let labelled =
             self.tree.policies().iter().filter(|(at, own)| own.label.is_some() && self.tree.is_live(**at));
@@ -600,8 +600,8 @@ impl HealthCheck<'_> {
         problem_of("SCRUB_LATE", Severity::Warning, items, remedy)
     }
 
-    /// The stores in service by the version of their chunkserver. `down` has the ages of those that are not live: one
-    /// that only restarts counts as well, so that an upgrade that is never completed is noticed.
+    /// The stores in service, by chunkserver version. `down` says how long stores have been down. Restarting
+    /// stores count, too, so that a restart does not hide an unfinished upgrade.
     fn versions(&self, down: &BTreeMap<StoreId, u64>) -> BTreeMap<&str, Vec<StoreId>> {
         let is_used = |id: &StoreId| down.get(id).is_none_or(|ms| *ms < RESTART_MS);
         let mut versions: BTreeMap<&str, Vec<StoreId>> = BTreeMap::new();

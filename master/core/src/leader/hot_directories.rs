@@ -22,7 +22,6 @@ pub(super) struct HotDirectories {
 #[derive(Clone, Debug, Default)]
 struct DirectoryActivity {
     invalidations: u32,
-    /// When this count began.
     since: Time,
     until: Time,
     /// How long the directory was hot the last time.

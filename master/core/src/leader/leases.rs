@@ -164,8 +164,8 @@ impl Leases {
         with_lease(state).all(|(id, session)| self.known(id, session).is_some_and(|k| k.snapshot >= number))
     }
 
-    /// Whether every store with a lease enforces a fence. A store without one learns of it before it serves again. Stores of
-    /// earlier builds never do, so nobody waits for them.
+    /// Whether every store with a lease enforces a fence. Other stores learn of the fence before they serve
+    /// again. Builds without fences are not waited for.
     pub fn all_enforce(&self, state: &Metadata, fence: Fence) -> bool {
         let enforces =
             |known: &ReportedState| known.fences.as_ref().is_none_or(|own| own.number >= fence.number);

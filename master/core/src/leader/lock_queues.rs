@@ -44,7 +44,6 @@ pub struct LockQueues {
 #[derive(Clone, Copy, Debug)]
 struct Waiter {
     wanted: WantedRange,
-    /// The number of this waiter's unanswered requests.
     pending_requests: usize,
     answered: Time,
 }

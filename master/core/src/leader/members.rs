@@ -36,18 +36,17 @@ pub struct OwnAddress {
 }
 
 impl OwnAddress {
-    /// Takes the result of the next request. Returns whether the address in the leader's configuration has to
-    /// replace the recorded one.
+    /// Records which master answered a probe. Returns whether the leader must replace its recorded address by
+    /// its configured one.
     pub fn has_moved(&mut self, reached: Reached) -> bool {
         self.unanswered = if reached == Reached::Nobody { self.unanswered + 1 } else { 0 };
         reached == Reached::Another || self.unanswered >= UNANSWERED_MAX
     }
 }
 
-/// The latest state machine version that all masters know, and a master that knows no later one. `others` has
-/// the id of each other master, whether it votes, and the version that it knows, if it answers. The result is
-/// `None` while a voting master does not answer. One that does not vote is not waited for: it may never have
-/// been started.
+/// The latest state machine version that all masters support, and the id of a master that limits it. `others`
+/// lists each other master's id, whether it votes, and its version if it answered. The version is `None`
+/// while a voter is silent. Silent non-voters are ignored, since they may never have been started.
 pub fn rules_of_all(own_id: u64, own_rules: u16, others: &[(u64, bool, Option<u16>)]) -> (Option<u16>, u64) {
     let count = others.iter().filter(|(_, votes, known)| *votes || known.is_some());
     let known = count.map(|(id, _, known)| (*known, *id)).chain([(Some(own_rules), own_id)]);
@@ -61,7 +60,6 @@ pub struct Member {
     pub votes: bool,
     /// Whether the master has responded to this leader recently.
     pub live: bool,
-    /// The number of log entries by which the master may lag behind the leader.
     pub behind: u64,
 }
 
@@ -157,7 +155,7 @@ impl Members {
         self.leaves_majority(live, voters, force)
     }
 
-    /// Whether a member can get this address. It may have it already, as in `can_add`.
+    /// Checks that a master can get this address. A retry finds the address already set, and passes.
     pub fn can_move(&self, id: u64, addr: &str) -> Result<(), String> {
         self.get(id)?;
         self.is_free(id, addr)

@@ -60,7 +60,7 @@ impl Leadership {
         let (removals, are_all) = state.removals_for(store, REMOVALS_MAX);
         let (heard, truncated) = state.truncations_for(store, self.term, heartbeat.heard);
         let renewal = Renewal {
-            // If more removals follow, this answer does not extend the lease. The next one does.
+            // The lease is extended only by the reply that carries the last removals.
             session_ms: if are_all { SESSION_MS } else { 0 },
             removals,
             repairs: state.repairs_for(store),

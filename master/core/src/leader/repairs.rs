@@ -43,8 +43,8 @@ pub struct RepairTimes {
     pub strips_dead_after: Span,
     /// An attempt that takes longer is ended. So is a move that no store has begun to copy within this time.
     pub attempt: Span,
-    /// After a search that has found nothing, the next one begins after this time, or when another store counts
-    /// as dead. It examines all replica sets.
+    /// The pause after a search that found nothing, since each search examines all replica sets. A change of
+    /// the dead stores ends the pause.
     pub search_every: Span,
     /// A chunk that could not be repaired is considered again after this time.
     pub again: Span,
@@ -135,9 +135,7 @@ struct Walk {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct RoundBudget {
-    /// Number of chunks that may still be considered.
     chunks_left: usize,
-    /// Number of commands that may still be proposed.
     proposals_left: usize,
     attempts_max: usize,
 }
@@ -275,8 +273,7 @@ impl Repairs {
         self.stores.awaited.clone_from(&observed.awaited);
     }
 
-    /// Adds a chunk to the queue. If that is full, the chunk replaces one whose turn comes later. Returns
-    /// whether it is in the queue.
+    /// Queues a chunk, evicting a less urgent one if the queue is full. Returns whether the chunk is queued.
     fn enqueue(&mut self, chunk: QueuedChunk) -> bool {
         if self.queue.len() >= QUEUE_MAX && !self.queue.contains(&chunk) {
             if self.queue.last().is_some_and(|last| *last < chunk) {
@@ -288,9 +285,9 @@ impl Repairs {
         true
     }
 
-    /// Forgets chunks that have no flaw any more, and lists the others for administrators. Also returns their number, without
-    /// those that are safe and cannot move. With many chunks this takes tens of milliseconds, in which the caller does
-    /// nothing else, so it is not done in each round: then the result is `None`.
+    /// Forgets repaired chunks, and lists the rest for administrators. The count omits chunks that are safe
+    /// but cannot move. A long list blocks the caller for tens of milliseconds, so it is built at most once
+    /// per `LIST_EVERY`; other calls return `None`.
     pub fn list(&mut self, now: Time, state: &Metadata) -> Option<(Vec<RepairItem>, u64)> {
         let is_recent = self.listed.is_some_and(|at| now.since(at) < LIST_EVERY);
         if is_recent && self.flawed.len() >= FOUND_MAX {
@@ -419,8 +416,8 @@ impl Repairs {
             Reply::Store(StoreReply::Refused { refusal, .. }) => {
                 self.postpone(chunk.1, now + self.times.again, refusal.code.text());
             }
-            // Dead replicas have left the chunk. It gets a new one at once: the search may come back to it only after
-            // millions of others.
+            // Dead replicas were removed. Requeue the chunk for its new replica, since the search may reach
+            // it again only after millions of other chunks.
             Reply::Store(StoreReply::Config(_)) => _ = self.queue.insert(chunk),
             _ => {
                 if let Some(waiting) = self.flawed.get_mut(&chunk.1) {

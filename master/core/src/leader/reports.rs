@@ -40,7 +40,7 @@ pub struct Judgement {
     pub decision: Answer<Decision>,
 }
 
-/// Maximum number of awaited chunks that are kept until the next round of repairs. Writers repeat their reports.
+/// Maximum number of blocked chunks recorded per round of repairs. Writers report the others again.
 const AWAITED_MAX: usize = 64;
 
 /// The chunks whose writers wait, because a replica is down and too few others are live.
@@ -158,9 +158,9 @@ impl Leadership {
     }
 }
 
-/// The next step to replace a corrupt replica without which the chunk would have too few live ones. Its successor is a copy
-/// of the primary. So one of the `sound` replicas, which are live and not known to be corrupt, becomes the primary, and then
-/// the corrupt one is marked for the planner.
+/// The next step in replacing a corrupt replica that the chunk cannot spare. New replicas copy the primary,
+/// so first one of the live and intact replicas in `sound` becomes the primary. Then the corrupt replica is
+/// marked for the planner.
 fn replace_corrupt(
     state: &Metadata,
     handle: ChunkHandle,

@@ -148,8 +148,8 @@ impl Leadership {
         }))
     }
 
-    /// A store's strip is corrupt or missing, so the store builds it again, or another one if it lacks the space. Until then
-    /// the strip stays, since its other blocks may be needed.
+    /// Rebuilds a corrupt or missing strip: in place, or on another store if space is short. The old strip
+    /// stays until then, since its intact blocks may be needed.
     pub(super) fn on_damaged_strip(
         &self,
         state: &Metadata,

@@ -58,8 +58,8 @@ impl Suspicions {
         Ok(self.detector.should_self_fence(now, store, late, used().count(), down))
     }
 
-    /// A store has registered, which has removed its mark from the state. Returns whether to mark it again: it may have
-    /// taken itself out of service a moment ago.
+    /// Handles a registration, which clears the store's suspected mark. Returns whether to mark the store
+    /// again, since it may just have taken itself out of service.
     pub fn on_registered(&mut self, now: Time, state: &Metadata, store: StoreId) -> bool {
         self.proposed.remove(&(store, true));
         self.detector.is_suspected(now, store) && self.is_due(now, state, store, true)
@@ -74,8 +74,8 @@ impl Suspicions {
         marked.filter(is_over).collect()
     }
 
-    /// Whether to propose a mark, or its removal. Reports arrive for many chunks at a time, and it takes a while until
-    /// the mark is in the state. If it is not there after that, no majority has accepted it, and it is proposed again.
+    /// Whether to propose setting or clearing a store's suspected mark. Many reports arrive before a proposal
+    /// is committed, so it is repeated only after `PROPOSAL_LIMIT`.
     fn is_due(&mut self, now: Time, state: &Metadata, store: StoreId, suspected: bool) -> bool {
         let differs = state.store(store).is_some_and(|s| s.suspected != suspected);
         let last = self.proposed.get(&(store, suspected));

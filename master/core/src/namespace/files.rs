@@ -307,7 +307,7 @@ impl Metadata {
         length: u64,
         now: i64,
     ) -> Answer<MasterReply> {
-        // The file can be deleted, and a snapshot still have the chunk.
+        // The chunk may survive only in a snapshot, without its file.
         if let Some(file) = self.grow(handle, length)?.filter(|file| self.tree.inodes().contains_key(file)) {
             self.tree.touch(file, now, now);
         }

@@ -60,8 +60,8 @@ impl Metadata {
         Ok(MasterReply::Chunk(self.chunk_info(id, index)?))
     }
 
-    /// Adds a hole up to `offset` and an open chunk there, for a write behind the end of a file. In two steps, a write that
-    /// finds no space would leave the file longer.
+    /// Adds a hole up to `offset` and an open chunk there, for a write beyond the end of a file. This is one
+    /// step, so that a write that finds no space leaves the length unchanged.
     fn add_chunk_behind_hole(
         &mut self,
         id: FileId,

@@ -1,4 +1,5 @@
-//! The ledger attributes unnamed and deleted files to quotas. Named files count in the totals of its directories.
+//! The ledger attributes unnamed and deleted files to quotas. Named files count in the totals of their
+//! directories.
 //!
 //! An inode is *charged* to the quotas that apply to it when it loses its last name, or when a put begins. The charge of a
 //! directory covers the tree below it. Without a quota there is no charge, and so no memory for one.

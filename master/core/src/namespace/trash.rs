@@ -139,8 +139,8 @@ impl Trash {
     /// Adds an entry, to the trash of this quota if there is one.
     pub fn add(&mut self, key: TrashKey, trashed: Trashed, quota: Option<FileId>) {
         let (clock_ns, file) = key;
-        // One log entry can delete several names of a file. The last one stays the newest, and none is newer than a
-        // directory that is deleted after them.
+        // One log entry can delete several names of a file, whose keys would collide. Backdate the earlier
+        // name, so that the order of deletions is kept.
         if let Some(earlier) = self.entries.get(&(clock_ns, file)).cloned() {
             let free = (1..clock_ns).rev().find(|at| !self.entries.contains_key(&(*at, file)));
             let quota = self.take(key);
@@ -358,8 +358,8 @@ impl Metadata {
         trashed.original_path(|from| path_for(by, from))
     }
 
-    /// The path of a directory, if the client may see that: the present one, or the one that it had when it was
-    /// deleted, through at most this many deletions.
+    /// The current or former path of a directory, if the client may see it. Follows at most `deletions`
+    /// deleted ancestors.
     fn path_within(&self, by: Option<&Limits>, directory: FileId, deletions: usize) -> Option<Vec<u8>> {
         if !self.may_see(by, directory) {
             return None;
@@ -464,9 +464,9 @@ impl Metadata {
             || self.removals.deletions_on(in_service).next().is_some()
     }
 
-    /// If stores are crowded: the log time before which trash has to go to free enough space. At most
-    /// `budget` entries are older than that. Trash stays until it is older than `claimed_ns` (`claimed_before`).
-    /// This is for masters without `Feature::Ledger`, which can only delete the trash in its order.
+    /// The log time before which trash must be purged to relieve crowded stores. It covers at most `budget`
+    /// entries, all older than `claimed_ns` (`claimed_before`). Used before `Feature::Ledger`, when trash can
+    /// only be purged oldest first.
     pub fn trash_to_delete_early(&self, budget: usize, claimed_ns: u64) -> Option<u64> {
         let mut wanted = self.stores.excess_bytes();
         let mut before = None;

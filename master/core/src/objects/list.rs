@@ -147,8 +147,8 @@ impl Metadata {
         Listed { key, is_prefix, info: self.object_info(id) }
     }
 
-    /// The entries of a directory whose names begin with `stem`. With `after`, which begins with `stem`, too,
-    /// only those that can have greater keys; it is relative to the directory.
+    /// A cursor over the entries whose names begin with `stem`, skipping keys up to `after`. `after` is
+    /// relative to the directory, and must begin with `stem`.
     fn cursor<'a>(
         &'a self,
         directory: FileId,

@@ -59,8 +59,8 @@ impl Metadata {
         let files: Vec<FileId> = used.map(|(id, _)| id).filter(|id| self.is_file(*id)).collect();
         let versions = files.iter().map(|id| self.object_info(*id).version);
         require_at(Version::digest(versions) == digest, Code::PartsChanged, upload.key)?;
-        // A part with `Origin::Put` has been in this directory alone, from its put until now. So if any
-        // snapshot holds it, the latest one of the directory does, and one search is enough for all parts.
+        // A part with `Origin::Put` has never left this directory. So if any snapshot holds the part, the
+        // directory's latest snapshot does, and one search serves all parts.
         let snapshot = self.snapshots.values().rev().find(|snapshot| snapshot.contains(directory));
         let (mut length, mut chunks, mut policy) = (0u64, 0, None);
         for id in &files {

@@ -130,7 +130,7 @@ impl Metadata {
         })
     }
 
-    /// The directory of a bucket. An S3 key also sees it if its own directory is below it.
+    /// The directory of a bucket. An S3 key that is limited to a subdirectory may see it, too.
     pub(super) fn visible_directory(&self, bucket: &Bucket) -> Answer<FileId> {
         let both = bucket.directory.zip(bucket.s3_key);
         let is_above = both.is_some_and(|(at, root)| self.tree.above(root.directory).any(|dir| dir == at));

@@ -97,7 +97,7 @@ impl Metadata {
             return Ok(id);
         }
         let missing = self.missing_directories(place, place.names.len())?;
-        // An upload is one entry, also with the directory of all uploads.
+        // The first upload counts as one entry, although it also creates the bucket's uploads directory.
         let is_first_upload = self.rules.has(Feature::Ledger)
             && (missing, place.names.len()) == (2, 2)
             && is_uploads(place.names[0])
@@ -229,7 +229,7 @@ impl Metadata {
         directories: u64,
         upload: Option<&KeyPath>,
     ) -> UsageChange {
-        // A file with several names still counts where one of the others is.
+        // Removing one of several hard links frees no quota.
         let weight = |id| if self.tree.names(id) == 1 { self.cost(id) } else { Totals::NOTHING };
         let (file, source) = match data {
             Data::Empty => (Totals::of_entries(1), upload),

@@ -40,8 +40,8 @@ impl<'a> Candidates<'a> {
         Candidates(stores)
     }
 
-    /// Up to `count` stores, each on another server. A rack gets as many as the first of `rack_limits`, and if that is not
-    /// enough, as many as the next one.
+    /// Chooses up to `count` stores on distinct servers. `rack_limits` are limits on the stores per rack,
+    /// tried in order until enough are chosen.
     fn choose(&self, count: usize, rack_limits: impl IntoIterator<Item = usize>) -> Candidates<'a> {
         let mut chosen: Vec<(StoreId, &Store, Fit)> = vec![];
         for rack_max in rack_limits {
@@ -91,8 +91,9 @@ impl Planner<'_> {
         Err(lack)
     }
 
-    /// The stores for the replicas of a coded chunk. With `FillLimit::Spare`, they survive as many losses as the strips, or as the
-    /// policy asks. Otherwise a writer or a repair waits, and fewer will do, as for a new chunk.
+    /// The stores for converting a coded chunk to replicas. With `FillLimit::Spare`, the replicas must be as
+    /// redundant as the strips, or as the policy asks. Other limits mean that a writer or repair waits, so
+    /// `MIN_REPLICAS` suffice.
     pub(crate) fn stores_for_replicas(
         self,
         handle: ChunkHandle,
@@ -101,7 +102,8 @@ impl Planner<'_> {
         replicas_of(self.case(handle).expect("the chunk exists"), fill)
     }
 
-    /// The store that replaces a damaged strip: its own, if that has space for a second copy. `None` if it has to wait.
+    /// The store on which to rebuild a damaged strip: the same store if a second copy fits. `None` if the
+    /// rebuild must wait.
     pub(crate) fn store_for_damaged_strip(self, handle: ChunkHandle, position: usize) -> Option<StoreId> {
         let case = self.case(handle)?;
         let own = case.holders.stores()[position];

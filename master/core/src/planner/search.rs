@@ -1,5 +1,5 @@
-//! Finds the chunks that have flaws. Urgent ones follow from the sets of stores, of which there are far fewer than chunks.
-//! Labels and lengths differ within a set, so only a slow walk over all chunks finds the others.
+//! Finds chunks with flaws. Urgent flaws are found per replica set, of which there are far fewer than chunks.
+//! Other flaws depend on each chunk's label and length, and need a slow walk over all chunks.
 
 use super::spread::rack_max;
 use super::{Flaw, Plan, Planner, Spread, flaws_of_set};

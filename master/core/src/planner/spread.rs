@@ -5,7 +5,7 @@ use crate::Holders;
 use common::erasure::STRIPS_MAX;
 use std::cmp::Reverse;
 
-/// No chunk has more replicas than a code can have strips, and a plan adds one store.
+/// The most stores that a chunk can have, plus the target of a planned step.
 const GROUPS_MAX: usize = STRIPS_MAX + 1;
 
 /// How a chunk's stores are distributed over servers and racks.
@@ -48,7 +48,8 @@ impl Spread {
         }
     }
 
-    /// Whether the chunk would be less crowded on other stores. `has_rack` says whether some rack may get more of it.
+    /// Whether the chunk would be less crowded on other stores. `has_rack` says whether any rack may take
+    /// another replica or strip.
     pub fn can_improve(self, has_rack: impl FnOnce() -> bool) -> bool {
         self.crowding.on_servers > 0 || self.crowding.in_racks > 0 && has_rack()
     }
@@ -64,7 +65,7 @@ pub(super) fn rack_max(holders: Holders) -> usize {
     if let Holders::Strips { code, .. } = holders { code.parity() } else { 1 }
 }
 
-/// How many stores of a chunk are on each server, or in each rack. Each plan needs many of these, so they allocate nothing.
+/// Counts a chunk's stores per server or per rack. Uses fixed arrays, because each plan builds many counts.
 #[derive(Default)]
 struct Groups {
     names: [u32; GROUPS_MAX],
@@ -79,7 +80,6 @@ impl Groups {
         self.sizes[at] += 1;
     }
 
-    /// The group sizes, largest first.
     fn sizes(&mut self) -> &[usize] {
         self.sizes[..self.count].sort_unstable_by_key(|size| Reverse(*size));
         &self.sizes[..self.count]

@@ -53,7 +53,7 @@ impl ChunkPlanner<'_> {
         self.replace(purpose, may_leave, salt)
     }
 
-    /// Dead replicas leave first, and then a new one is added. One that is down, but does not count as dead, is waited for.
+    /// Removes dead replicas first, then adds a new one. Waits for replicas that are down but not yet dead.
     fn repair_replicas(self, salt: u64) -> Result<Step, Reason> {
         let dead: Vec<StoreId> = self.members().filter(|id| self.stores[*id].is_dead).collect();
         if !dead.is_empty() {
@@ -79,8 +79,8 @@ impl ChunkPlanner<'_> {
         self.add(salt)
     }
 
-    /// Too few replicas are live to remove the dead ones. A live one has every acknowledged write, so it is copied, and the
-    /// copy replaces a dead one.
+    /// Repairs a chunk with too few live replicas to remove the dead ones: copies a live replica, which has
+    /// every acknowledged write, to replace a dead one.
     fn repair_frozen(self, salt: u64) -> Result<Step, Reason> {
         if !self.state.is_frozen(self.chunk) {
             return Err(Reason::Refused(Code::Frozen));

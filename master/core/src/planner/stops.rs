@@ -16,7 +16,6 @@ pub(crate) struct StopImpact {
     pub at_risk: u64,
     /// Whether waiting for other servers to return, or for a repair, would reduce the risk.
     pub is_avoidable: bool,
-    /// The other unavailable servers that the chunks at risk, or new chunks, would need.
     pub awaited: BTreeSet<ServerId>,
 }
 

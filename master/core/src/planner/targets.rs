@@ -1,4 +1,4 @@
-//! Chooses the store for one replica or strip, and the one that it replaces.
+//! Chooses the target store for a replica or strip, and the store that the target replaces.
 
 use super::spread::{Crowding, Spread};
 use super::view::{BALANCED_SHARE, FillLimit, Fit, SIMILAR_SHARE, Store};

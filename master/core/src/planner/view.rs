@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Shares of a store's capacity are counted in millionths.
 const FULL_SHARE: u64 = 1_000_000;
-/// Chunks move for the balance only between stores whose shares in use differ by at least this.
+/// Rebalancing moves chunks only between stores whose utilization differs by at least this much.
 pub(super) const BALANCED_SHARE: u64 = FULL_SHARE / 10;
 /// Stores whose utilization differs by less than this count as equally full. Coarse steps keep the number of
 /// distinct replica sets low.
@@ -195,7 +195,6 @@ pub struct StoreView {
     paused: BTreeSet<ChunkHandle>,
     damaged: BTreeSet<ChunkHandle>,
     wall_ns: i64,
-    /// The version of the table of stores.
     version: u64,
 }
 
@@ -297,7 +296,7 @@ impl StoreView {
         (0..).zip(&self.racks).filter_map(move |(number, rack)| accepts_moves(rack).then_some(number))
     }
 
-    /// Whether some store within a label is so much emptier that chunks should move there, if their rules allow it.
+    /// Whether the store `id` is so much fuller than another store within the label that chunks should move.
     pub(super) fn is_much_fuller(&self, id: StoreId, label: &str) -> bool {
         let exceeds = |share: u64| self[id].share_without(0) >= share + BALANCED_SHARE;
         let mut groups = self.racks.iter().flat_map(|rack| rack.within(label));

@@ -1,5 +1,5 @@
-//! The drain of servers. A drained server gets new chunks only if others are lacking, and each of its replicas leaves when
-//! another store has a new one.
+//! Drains of servers. A drained server gets new chunks only if there are too few other servers. Each of its
+//! replicas is removed once it has been copied elsewhere.
 
 use crate::{Chunk, Metadata};
 use common::{ChunkHandle, ServerId, StoreId};

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 const PAGE_MAX: usize = 256;
 
 impl Metadata {
-    /// A page of the store's copies, for the chunks after this one. It goes by handle and not by replica set, so that a
-    /// chunk whose set changes between two pages is not left out.
+    /// A page of a store's copies after the chunk `after`. Pages are ordered by handle, so that no chunk is
+    /// skipped if its replica set changes between pages.
     pub(crate) fn copies_on(&self, store: StoreId, after: ChunkHandle) -> CopyList {
         let index = self.chunks.index();
         let sets = index.counts().map(|(of, _)| of);

@@ -87,8 +87,7 @@ impl Metadata {
             let request = PlacementRequest { replicas: 1, chunk_bytes: chunk.length, label, near: "", salt };
             place_one(self, &request, members, &staying, &old_copies, busy)
         };
-        // If no store within the label can take the replica, not even a busy one later, another store is
-        // better than none.
+        // Ignore the label if none of its stores could take the replica, even after their current copies.
         let label = if place(label, &BTreeSet::new()).is_none() { "" } else { label };
         let target = place(label, &busy);
         match target {
@@ -199,7 +198,8 @@ impl Metadata {
         Ok(StoreReply::Done)
     }
 
-    /// Removes the mark of a chunk. An attempt that would have replaced the replica ends, too: it could be on the same server.
+    /// Cancels a chunk's move, and its running copy, whose target could share a server with the replica that
+    /// now stays.
     pub(crate) fn end_move(&mut self, handle: ChunkHandle) {
         if self.rules.has(Feature::Planner) && self.repairs.tables().moves.contains_key(&handle) {
             self.repairs.cancel(handle)
@@ -208,9 +208,9 @@ impl Metadata {
         }
     }
 
-    /// Adds a new replica in a new epoch, and removes the one that it replaces. Its copy has every acknowledged write, and the primary accepts no
-    /// others until it has this answer. `RepairVoid` means that the attempt can never succeed, so the primary
-    /// may continue.
+    /// Adds a replica in a new epoch, and removes the replica that it replaces. The new copy has every
+    /// acknowledged write, since the primary pauses writes until this reply. `RepairVoid` is final, and lets
+    /// the primary resume.
     pub(crate) fn join(
         &mut self,
         handle: ChunkHandle,

@@ -144,7 +144,7 @@ pub enum Command {
         /// Empty if the store has no label.
         label: String,
     },
-    /// Records an event. Masters accept this and the next with `Feature::Events`.
+    /// Records an event. Masters accept `Event` and `Load` with `Feature::Events`.
     Event(Box<NewEvent>),
     /// Records the load of the last minute.
     Load(Minute),
@@ -294,7 +294,6 @@ pub struct AuthorityKey {
     pub private: Secret,
 }
 
-/// A member of a new cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Founder {
     /// The member. A client becomes an administrator.

@@ -29,7 +29,7 @@ pub fn describe(request: &MasterRequest) -> Description<'_> {
         // The master unwraps these requests, and checks the inner one.
         MasterRequest::As { .. } | MasterRequest::Cached(_) => not_for_limited(Need::Read),
 
-        // Names. The last three answers may lack the last second of changes below the path.
+        // Names. `Policy`, `Usage` and `Space` may miss the last second of changes below the path.
         MasterRequest::Stat { path }
         | MasterRequest::Lookup { path }
         | MasterRequest::Xattrs { path }

@@ -50,7 +50,8 @@ impl RecentChanges {
 }
 
 impl Metadata {
-    /// Remembers what a client has changed by an entry. Inodes from `next` on are new, so nobody has them in a cache.
+    /// Records the inodes that a client has changed in this log entry. Inodes from `next` on are new, and in
+    /// no cache.
     pub(crate) fn remember_changes(&mut self, by: Option<ClientId>, next: u64) {
         if let Some(by) = by {
             for (file, is_name) in self.tree.changed().iter().copied().filter(|(file, _)| file.0 < next) {

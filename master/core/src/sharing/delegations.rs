@@ -30,8 +30,8 @@ use common::wire::path::inode_path;
 use common::{ClientId, Code, Feature, FileId, Refusal};
 use imbl::OrdMap;
 
-/// After a client had to return a directory, nobody gets the delegation for this long by the log's time. Clients that
-/// take turns would only have to recall it from each other.
+/// A recalled directory is not delegated again for this much log time. Otherwise clients that take turns
+/// would keep recalling it from each other.
 const CONTENDED_NS: u64 = 10_000_000_000;
 /// Maximum number of directories that are remembered as contended.
 const CONTENDED_MAX: usize = 4096;
@@ -53,7 +53,6 @@ pub(crate) struct DelegationHolder {
     batch: u64,
     /// Reserved inode numbers, in ascending order: the next one, and the end of the range.
     numbers: Vec<(u64, u64)>,
-    /// The number of directories that are delegated to this holder.
     directories: u32,
 }
 

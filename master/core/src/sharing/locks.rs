@@ -17,8 +17,8 @@ use imbl::OrdMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// After a client had to return a part of a file, nobody gets the whole file for this long by the log's time.
-/// Clients that take turns would only have to recall it from each other.
+/// After a recall, no claim is widened to the whole file for this much log time. Otherwise clients that take
+/// turns would keep recalling the file from each other.
 const CONTENDED_NS: u64 = 10_000_000_000;
 /// Maximum number of files that are remembered as contended.
 const CONTENDED_MAX: usize = 4096;
@@ -67,7 +67,6 @@ pub(crate) struct LockTables {
 #[derive(Clone, Debug, Default)]
 pub struct Locks {
     tables: LockTables,
-    /// The claims by client.
     claimed: OrdMap<(ClientId, Lockable), ()>,
 }
 

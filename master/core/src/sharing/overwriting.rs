@@ -93,11 +93,12 @@ impl Metadata {
         any
     }
 
-    /// A primary reports writes to a sealed chunk in place of their client. Both times advance by the least step: mounts of
-    /// build 7d5ff7c compare only the modification time, and the client's own report brings the time of the write.
+    /// Handles a primary's report that a sealed chunk was overwritten. Advances the change time by 1 ns, and
+    /// the modification time too, since mounts of build 7d5ff7c compare only that. The client's own report
+    /// sets the real time later.
     pub(crate) fn on_overwritten(&mut self, handle: ChunkHandle) {
         let Some(file) = self.chunks.get(&handle).map(|chunk| chunk.file) else { return };
-        // The file can be deleted, and a snapshot still have the chunk.
+        // The chunk may survive only in a snapshot, without its file.
         let Some(inode) = self.tree.inodes().get(&file) else { return };
         let (before, ctime_ns) = (inode.mtime_ns, inode.ctime_ns);
         let mtime_ns = before.saturating_add(1);

@@ -14,9 +14,8 @@ const TRUNCATIONS_MAX: usize = 16_384;
 /// differ between masters.
 #[derive(Clone, Debug, Default)]
 pub struct RecentTruncations {
-    /// The number of all truncations so far.
     number: u64,
-    /// The latest ones, in order.
+    /// The latest truncations, oldest first.
     latest: Vector<Truncation>,
 }
 
@@ -51,9 +50,8 @@ impl Metadata {
         self.recent_truncations.push(Truncation { handle, primary });
     }
 
-    /// For a lease renewal: the store's new cursor, and its chunks that were truncated since the cursor
-    /// `cursor`. The list is `None` if it is unknown, for example because the cursor comes from another
-    /// leader.
+    /// For a lease renewal: the store's new cursor, and its chunks that were truncated since `cursor`. The
+    /// list is `None` if unknown, as for a cursor from another leader.
     pub fn truncations_for(
         &self,
         store: StoreId,

@@ -58,7 +58,7 @@ impl Snapshot {
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct PendingFork {
-    /// The chunk's epoch when the fork began. In another epoch a new one begins, with another handle.
+    /// The chunk's epoch when the fork began. A new epoch restarts the fork under a new handle.
     epoch: Epoch,
     to: ChunkHandle,
 }
@@ -70,7 +70,7 @@ pub(crate) struct SnapshotTables {
     pub next_snapshot: u64,
     /// Chunks that only snapshots need, with the number of the latest snapshot that does.
     pub kept: OrdMap<(u64, ChunkHandle), ()>,
-    /// The fork that replaces a chunk in snapshots, up to the one with this number.
+    /// Maps a chunk and a snapshot number to the fork that replaces the chunk in snapshots up to that number.
     pub forks: OrdMap<(ChunkHandle, u64), ChunkHandle>,
     /// Unfinished forks for snapshots.
     pub forking: OrdMap<ChunkHandle, PendingFork>,
@@ -159,7 +159,7 @@ impl Snapshots {
         let young = |s: &Snapshot| handle.counter() >= s.head.next_chunk;
         let mut older = self.iter().rev().take_while(|(_, s)| !young(s));
         let (number, _) = older.find(|(_, s)| s.holds_live(handle, file))?;
-        // A fork that replaces the chunk in the latest one does so in all earlier ones.
+        // If a fork replaces the chunk in the latest snapshot, no earlier snapshot needs the chunk either.
         self.fork_for(*number, handle).is_none().then_some(*number)
     }
 

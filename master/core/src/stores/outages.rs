@@ -94,8 +94,8 @@ impl Stores {
         self.all().filter(|(id, _)| !self.is_declared_lost(*id) && !self.is_drained(*id))
     }
 
-    /// Removes a store that never comes back from the list. The caller has asked `may_forget` before. This
-    /// still holds, because a store without a lease cannot become a replica.
+    /// Removes a store for good. The caller's earlier check with `may_forget` still holds, because a store
+    /// without a lease cannot become a replica.
     pub(crate) fn forget(&mut self, rules: Rules, store: StoreId) -> Answer<MasterReply> {
         require(rules.has(Feature::StoreDetails), Code::UnknownVersion, "")?;
         let known = self.find(store)?;

@@ -17,8 +17,7 @@ fn usable_bytes(capacity: u64, chunk_bytes: u64) -> u64 {
     full.min(capacity.saturating_sub(2 * chunk_bytes))
 }
 
-/// The bytes by which a store is too full. The limit is lower for a small one, which gets new chunks only while there is
-/// space for two.
+/// The bytes by which a store is too full. A small store is too full as soon as two chunks no longer fit.
 fn excess(Register { capacity, used, .. }: &Register) -> u64 {
     used.saturating_sub(
         (capacity / 1000 * CROWDED_PER_MILLE).min(capacity.saturating_sub(2 * CHUNK_BYTES_MAX)),

@@ -1,5 +1,5 @@
-//! The log entries of jobs. One entry switches a chunk from its old stores to the new ones, after all of these have reported
-//! that their data is durable. What the old ones have is deleted only by instructions that follow this entry.
+//! The log entries of coding jobs. One entry switches a chunk to its new stores, after all of them have
+//! reported their data as durable. The old copies are deleted only after that entry.
 
 use crate::chunks::table::Coding;
 use crate::{Answer, Chunk, Holders, Job, JobPlan, Metadata, require, require_rules};

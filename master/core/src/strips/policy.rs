@@ -38,7 +38,8 @@ fn racks<'a>(state: &'a Metadata, label: &str) -> BTreeMap<&'a str, BTreeSet<Ser
     racks
 }
 
-/// The most strips in one rack. Replicas in two racks survive the loss of one, so strips must do that, too.
+/// The maximum number of a chunk's strips per rack. With several racks, strips must survive the loss of one,
+/// as replicas do.
 fn rack_max(state: &Metadata, code: ErasureCode, label: &str) -> usize {
     if racks(state, label).len() > 1 { code.parity() } else { code.strips() }
 }
@@ -65,7 +66,7 @@ pub(crate) fn saves_space(code: ErasureCode, replicas: usize) -> bool {
     code.strips() < code.data() * replicas
 }
 
-/// The policy of an inode in the live tree or that of a snapshot. It is that of the nearest directory that has one.
+/// The erasure policy of the nearest directory at or above an inode that has one. `tree` may be a snapshot's.
 pub(crate) fn of(state: &Metadata, tree: &Tree, inode: FileId) -> Option<ErasurePolicy> {
     tree.upwards(inode).find_map(|directory| state.erasure_policies.get(&directory)).copied()
 }

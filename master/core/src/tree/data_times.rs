@@ -1,6 +1,6 @@
-//! When the data of files has last changed. The modification time does not say that, since programs set it at will. The change
-//! time usually does, but a new name, owner or mode advances it, too. So the earlier change time is kept here when that
-//! happens, in 4 bytes.
+//! Tracks when the data of files last changed. Programs can set the modification time at will, so the change
+//! time is used. When a new name, owner or mode advances the change time, its earlier value is saved here, in
+//! 4 bytes.
 
 use super::Tree;
 use super::packed::Packed;
@@ -27,7 +27,7 @@ impl DataTimes {
     }
 
     pub fn forget(&mut self, id: FileId) {
-        // Removing copies a block that a snapshot shares, even if the file is not in it.
+        // Check first: `remove` would copy a block shared with a snapshot even if the key is absent.
         if self.seconds.contains_key(&id) {
             self.seconds.remove(&id);
         }

@@ -162,7 +162,7 @@ impl FileBody {
             Parts::One(part) if part.handle == handle => part.length = length,
             Parts::None | Parts::One(_) => {}
             Parts::Many(many) => {
-                // Search from the end: it is almost always the last one.
+                // Search from the end, since the last chunk changes most often.
                 if let Some(part) = many.parts.iter_mut().rev().find(|p| p.handle == handle) {
                     many.length = many.length - part.length + length;
                     part.length = length;

@@ -1,5 +1,5 @@
-//! The policies that files were created with. Files refer to them by number, and they are kept for good,
-//! since few are different.
+//! The interned policies with which files were created. Files refer to them by number. There are few distinct
+//! policies, so none is ever deleted.
 
 use common::wire::client_master::Policy;
 use imbl::OrdMap;

@@ -59,7 +59,7 @@ impl Tags {
     pub fn set(&mut self, id: FileId, tag: Option<ContentTag>) {
         match tag {
             Some(tag) => _ = self.0.insert(id, PackedTag::of(tag)),
-            // Removing copies a block that a snapshot shares, even if the tag is not in it.
+            // Check first: `remove` would copy a block shared with a snapshot even if the key is absent.
             None if self.0.contains_key(&id) => _ = self.0.remove(&id),
             None => {}
         }

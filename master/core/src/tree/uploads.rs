@@ -10,7 +10,7 @@ pub(crate) fn is_uploads(name: &[u8]) -> bool {
     name == UPLOADS.as_bytes()
 }
 
-/// The directories that have an entry `UPLOADS`. It follows from the names, so it is not stored.
+/// The directories that contain an `UPLOADS` entry. Derived from the tree, so not saved.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct UploadIndex(OrdSet<FileId>);
 
@@ -37,7 +37,7 @@ impl UploadIndex {
         self.0.contains(&directory)
     }
 
-    /// The directories with higher numbers than this one.
+    /// The directories with ids above `directory`.
     pub fn after(&self, directory: FileId) -> impl Iterator<Item = FileId> {
         self.0.range((Bound::Excluded(directory), Bound::Unbounded)).copied()
     }

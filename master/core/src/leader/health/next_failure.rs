@@ -61,8 +61,8 @@ impl HealthCheck<'_> {
         allowed.map(|(_, store)| store.server).collect::<BTreeSet<ServerId>>().len() as u64
     }
 
-    /// The most replicas that new files in the root directory or existing chunks want. If the root has a label, other
-    /// chunks may be in racks that are not counted.
+    /// The highest replication among the root policy and all chunks. If the root has a label, only its policy
+    /// counts, since other chunks may use servers outside the label.
     pub(super) fn most_replicas(&self) -> u64 {
         let (policy, wanted) = self.root_policy();
         if policy.label.is_some_and(|label| !label.is_empty()) {

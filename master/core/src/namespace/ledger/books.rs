@@ -59,7 +59,6 @@ pub(crate) enum Account {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Booking {
     pub account: Account,
-    /// The files that are reported as open.
     pub open: CompactTotals,
     /// Everything that is not reported as open.
     pub rest: CompactTotals,

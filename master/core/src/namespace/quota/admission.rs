@@ -118,8 +118,8 @@ impl Metadata {
         charge.quotas.iter().try_for_each(|at| self.check_quota(*at, &demand))
     }
 
-    /// The bytes of a deleted file that its quotas do not count, because no client has reported it open. It can grow only
-    /// as far as it could after a report.
+    /// The bytes of a deleted file that its quotas do not count, because no client has reported it open.
+    /// Quota checks add them when the file grows.
     pub(super) fn unreported_bytes(&self, id: FileId) -> u128 {
         if self.ledger.is_empty() || self.tree.file(id).is_none() || self.unnamed.is_upload(id) {
             return 0;
@@ -155,8 +155,8 @@ impl Metadata {
             let without_puts = before - sums.unfinished;
             before = before - self.credit(directory, demand, Totals::NOTHING);
             after = after - self.credit(directory, demand, demand.plus - demand.minus);
-            // Where a quota is exceeded, only a put gets credit, and only while the other puts have theirs. A tenant could
-            // otherwise rename one object again and again, and get its credit each time.
+            // Only a put may leave a quota exceeded, and only up to the usage without unfinished puts.
+            // Otherwise a tenant could rename one object repeatedly, and get credit for it each time.
             let is_put = matches!(demand.kind, DemandKind::Put { .. });
             let tolerated = if is_put { before.bytes.min(without_puts.bytes) } else { 0 };
             entries = entries.filter(|max| after.entries > *max);

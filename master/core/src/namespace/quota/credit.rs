@@ -95,7 +95,7 @@ impl Metadata {
     pub(super) fn credit(&self, quota: FileId, demand: &QuotaDemand, added: Totals) -> Totals {
         let mut rivals: BTreeMap<Destination, CompetingWrites> = BTreeMap::new();
         let mut entries = 0;
-        // The quota is usually that of the bucket, so that comes first.
+        // Search the quota's own directory first, since it usually is the bucket.
         let [mut for_buckets, mut for_uploads, mut for_puts] = [SEARCHED_MAX; 3].map(SearchBudget);
         let others = self
             .tree
@@ -144,7 +144,8 @@ impl Metadata {
     fn replaced_file(&self, quota: FileId, Destination { directory, rest }: &Destination) -> Option<FileId> {
         let file = self.tree.child(*directory, rest).filter(|file| self.tree.file(*file).is_some())?;
         let owner = self.tree.inodes()[&file].parent;
-        // A part has its own credit, so a chain of uploads that replace each other's parts would cost nothing.
+        // Replacing a part earns no credit. Otherwise a chain of uploads that replace each other's parts
+        // would cost nothing.
         (self.tree.encloses(quota, owner) && !self.is_in_uploads(owner)).then_some(file)
     }
 

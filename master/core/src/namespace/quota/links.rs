@@ -11,8 +11,8 @@ use common::wire::objects::Source;
 use common::{Feature, FileId, Refusal};
 use std::collections::BTreeSet;
 
-/// One log entry looks at no more names than this to find the hard links in a tree. A file that it has not found counts
-/// as before, until one of its own names changes.
+/// Maximum number of names that one log entry searches for hard links. Files beyond the limit keep their
+/// quotas until one of their names changes.
 const SEARCHED_NAMES_MAX: usize = 100_000;
 
 impl Metadata {
@@ -79,7 +79,8 @@ impl Metadata {
         let mut affected: BTreeSet<FileId> = directories.flat_map(|at| self.quotas_over(at)).collect();
         for file in files.iter().copied() {
             let (old, new) = (before.quotas_of_names(file), self.quotas_of_names(file));
-            // Quotas that contained each other can have become separate. A file that had such names before may keep them.
+            // Skip a file that gains no quota and was already split between unrelated quotas. Other files
+            // need the check, since a move can separate nested quotas.
             if new.is_subset(&old) && !before.counts_for(file, &old) {
                 continue;
             }
@@ -95,7 +96,7 @@ impl Metadata {
         })
     }
 
-    /// The directories whose quotas apply to what is in this one, the nearest first. In the trash, none applies.
+    /// The quota directories at or above `directory`, nearest first. Empty for a deleted directory.
     fn quotas_over(&self, directory: FileId) -> Vec<FileId> {
         let mut all: Vec<FileId> = self.tree.upwards(directory).collect();
         let is_live = all.last() == Some(&ROOT);
@@ -116,7 +117,8 @@ impl Metadata {
             .is_some_and(|inode| self.quotas_over(inode.parent).len() >= quotas.len())
     }
 
-    /// Lets a file count in the directory with the most quotas. It leaves no quota for which it counts already.
+    /// Makes the parent with the most quotas the file's owning directory, provided that all its current
+    /// quotas still apply.
     fn choose_owner(&mut self, file: FileId) {
         let owner = self.tree.inodes()[&file].parent;
         let (mut chosen, mut quotas) = (owner, self.quotas_over(owner));

@@ -75,8 +75,8 @@ impl Metadata {
         }
     }
 
-    /// A delegation at or below a directory, whoever has it: an operation on a tree must find everything in it that
-    /// programs have done before.
+    /// Any delegation at or below a directory, even the requester's own: an operation on a tree must see all
+    /// earlier changes in it.
     fn conflict_below(&self, root: FileId) -> Option<DelegationConflict> {
         let is_below = |at: FileId| root == ROOT || self.tree.encloses(root, at);
         let mut found = self.delegations.directories.iter().filter(|(directory, _)| is_below(**directory));

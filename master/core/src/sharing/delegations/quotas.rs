@@ -27,8 +27,8 @@ impl Metadata {
             && self.within_quotas(directory, Totals::NOTHING, HEADROOM, |_| false).is_ok()
     }
 
-    /// The answer to a batch that was carried out: if it has added a name where a quota lacks headroom, it recalls all
-    /// directories of the holder, since it would take long to find those under that quota.
+    /// The reply to an applied batch. If the batch added a name under a quota without headroom, the reply
+    /// recalls all the holder's directories, since finding those under the quota would be slow.
     pub(super) fn recalls_for_quotas(&self, holder: ClientId, changes: &[Change]) -> MasterReply {
         if self.quotas.is_empty() {
             return MasterReply::Done;
