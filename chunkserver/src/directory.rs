@@ -38,8 +38,8 @@ pub const FORMAT_WITH_STRIPS: u16 = 3;
 const SERVER: &str = "server";
 /// With this file in its directory, a store registers although it lacks writes. It then deletes the file.
 pub(crate) const ACCEPT_LOSS_FILE: &str = "accept-loss";
-/// With `ACCEPT_LOSS_FILE`, a start raises the incarnation by this much. So the masters accept an image from many starts ago, and from then on refuse
-/// the directory that it has replaced, whose log may be longer.
+/// With `ACCEPT_LOSS_FILE`, a start raises the incarnation by this much. So the masters accept a disk image
+/// from many starts ago, and afterwards refuse the replaced directory, whose log may be longer.
 const ACCEPT_LOSS_INCARNATIONS: u64 = 4096;
 /// Names that may exist in a directory in which a store is created: what an interrupted attempt leaves, and
 /// what a new file system contains.
@@ -268,7 +268,7 @@ fn wait_for_writes(path: &Path) -> anyhow::Result<()> {
 /// but recovery reports what it finds to others as durable.
 pub fn make_durable(log: &File) -> std::io::Result<()> {
     rustix::fs::syncfs(log)?;
-    // If XFS has nothing to write, `syncfs` does not flush the disk's cache. This does.
+    // If XFS has nothing to write, `syncfs` does not flush the disk's cache, but `fdatasync` does.
     log.sync_data()
 }
 

@@ -143,9 +143,8 @@ async fn identity(dirs: &[PathBuf], masters: &[String]) -> anyhow::Result<Identi
     Ok(Identity { cluster, uuid, credential, has_pending_key, discovered_masters })
 }
 
-/// The server's credential: the first usable copy. A disk of another server, marked by `false`, brings that
-/// server's, which is used only if there is no other. If all copies are damaged, the server must not start
-/// without one: its ports would be open to everybody.
+/// Chooses the server's credential: the first intact copy, preferably from one of its own disks (`true`).
+/// Fails if all copies are damaged, since without a credential the server's ports would be open to everybody.
 fn first_usable<T>(mut copies: Vec<(bool, anyhow::Result<T>)>) -> anyhow::Result<Option<T>> {
     copies.sort_by_key(|(is_ours, copy)| (copy.is_err(), !is_ours));
     copies.into_iter().next().map(|(_, copy)| copy).transpose()

@@ -70,7 +70,6 @@ pub enum ToShard {
     Access(AccessList),
     /// Trust in a certificate authority has ended: close the connections of callers with its certificates.
     TrustEnded,
-    /// Requests a report.
     Probe(oneshot::Sender<Report>),
     /// Requests the next page of the store's chunks or strips, for masters that are being recovered.
     ListChunks {
@@ -90,7 +89,6 @@ pub enum FromShard {
     Lease(LeaseEvent),
     /// A store cannot be reached at the address in the table.
     TableStale,
-    /// The disk has failed, for this reason.
     Failed(String),
 }
 
@@ -126,7 +124,6 @@ pub struct ShardHandle {
     pub path: PathBuf,
     /// The files in the data directory, watched for loss.
     pub files: KnownFiles,
-    /// When the last complete scrub ended.
     pub scrubbed: SystemTime,
     /// The validity table, for clients on this host.
     pub validity_table: Arc<ValidityTable>,
@@ -170,7 +167,6 @@ pub struct Shard {
     /// The callers that the store serves, in a cluster with certificates.
     pub served: RefCell<Option<ServedCallers>>,
     access_list_ready: Notify,
-    /// How often the lease was renewed.
     pub renewals: Cell<u64>,
     /// Until when the store has had a lease.
     leased_until: Cell<Time>,

@@ -1,5 +1,5 @@
-//! The map of a store's replicas. Only this file adds or removes one, and only it can open one for a handler. So no change
-//! escapes `Changes`.
+//! The map of a store's replicas. Only this file adds replicas, removes them, or opens them for handlers, so
+//! `Changes` sees every change.
 
 use crate::context::Context;
 use crate::replica::{Changes, Chunk, ForkTarget, Replica, ReplicaMut, Replicas};
@@ -139,7 +139,8 @@ impl Chunks {
         };
         let blocks = chunk.state.blocks();
         if !blocks.is_empty() {
-            // The blocks become free when the removal is durable. It precedes this record in the log.
+            // The blocks must not be freed before the removal is durable. This record follows the removal in
+            // the log, and only serves to carry the ticket.
             let serial = chunk.state.committed();
             cx.store.record(&Record::Committed { handle, serial }, OnDurable::Free(blocks));
         }
@@ -150,17 +151,17 @@ impl Chunks {
         self.changes.take_invalidated()
     }
 
-    /// See `Changes::dirty`.
+    /// The chunks that the next checkpoints must examine (`Changes::dirty`).
     pub fn dirty(&self) -> impl Iterator<Item = &Replica> {
         self.changes.dirty().filter_map(|handle| self.get(handle))
     }
 
-    /// See `Changes::freeze`.
+    /// Freezes the state of the chunks for a checkpoint (`Changes::freeze`).
     pub fn freeze(&mut self, file: usize, is_whole: bool) {
         self.changes.freeze(&mut self.map, file, is_whole);
     }
 
-    /// See `Changes::next_frozen`.
+    /// The next chunk that the current checkpoint must write (`Changes::next_frozen`).
     pub fn next_frozen(&mut self) -> Option<(ChunkHandle, Option<Arc<ChunkState>>)> {
         self.changes.next_frozen(&self.map)
     }

@@ -120,8 +120,8 @@ pub enum Input {
         /// Whether the checkpoint defragments. Otherwise it ends soon.
         defragments: bool,
     },
-    /// Trims truncated chunks at once, and begins a round of compaction even if it gains nothing. Simulations are too short
-    /// and have too little data to need either.
+    /// Trims truncated chunks at once, and forces a round of compaction. For simulations, which are too short
+    /// and have too little data to trigger either.
     Compact,
     /// The free space of the file system has changed. Other programs may use it, too.
     DiskHasSpace {
@@ -243,9 +243,8 @@ impl MasterQuery {
                 return Input::WithoutFile { handle, number };
             }
             (StoreReply::Config(mut config), _) => {
-                // How long removed replicas may still serve the chunk. The wait begins only when the response
-                // arrives, which is on the safe side. Add how much the clocks may have drifted apart during the
-                // request.
+                // `wait_ms` is the time for which removed replicas may still serve the chunk. Counting it
+                // from the response's arrival is safe. Add the possible clock drift during the request.
                 config.wait_ms += took.0 / 1_000_000 * DRIFT_PERCENT / 100;
                 Ok(config)
             }

@@ -33,10 +33,9 @@ pub struct DirOwner {
     pub server: Option<u128>,
 }
 
-/// Determines the server's uuid from its directories, which are in the order of the configuration. It is the
-/// one that most of them name, or the first of several such. Earlier builds did not record it, and used the
-/// lowest uuid of the directories. So if none is recorded, this is the lowest among the directories that the
-/// masters know. `None` means that the server is new.
+/// Determines the server's uuid: the one that most directories have recorded, and on a tie the first in the
+/// configuration. Earlier builds recorded none, so the fallback is their rule: the lowest uuid among the
+/// registered directories. `None` means that the server is new.
 pub fn server_uuid(dirs: &[DirOwner]) -> Option<u128> {
     let named: Vec<u128> = dirs.iter().filter_map(|dir| dir.server).collect();
     let votes = |uuid: &u128| named.iter().filter(|other| *other == uuid).count();
@@ -45,9 +44,9 @@ pub fn server_uuid(dirs: &[DirOwner]) -> Option<u128> {
     chosen.or_else(|| dirs.iter().filter(|dir| dir.is_known).map(|dir| dir.uuid).min())
 }
 
-/// How much longer a starting server waits for `unanswered` directories before `server_uuid` decides without
-/// them. If none of the others names the server, it could otherwise start with a new uuid. The masters would
-/// then take the late disk for one of another server, and place two replicas of a chunk on this one.
+/// How much longer a starting server waits for `unanswered` directories. The limit is long if no other
+/// directory has recorded the server's uuid. With a new uuid, the masters would take the late disk for that
+/// of another server, and could place two replicas of a chunk on this machine.
 pub fn wait_for_directories(answered: &[DirOwner], unanswered: usize, waited: Span) -> Option<Span> {
     let is_named = answered.iter().any(|dir| dir.server.is_some());
     let limit = Span::from_ms(if is_named { DIR_TIMEOUT_WITH_UUID_MS } else { DIR_TIMEOUT_MS });

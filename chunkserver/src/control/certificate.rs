@@ -20,8 +20,8 @@ pub const PERIOD: Duration = Duration::from_secs(3600);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Data directories that take longer than this are left out.
 const DISK_TIMEOUT: Duration = Duration::from_secs(2);
-/// The masters compare their state with their certificates once a second. After this time, all of them trust a new
-/// authority, and after a rotation all masters and stores show new certificates.
+/// Time until a change of certificates has taken effect everywhere: all masters trust a new authority, and
+/// after a rotation all servers present new certificates. The masters check for changes once a second.
 const PROPAGATION_DELAY: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 3000 });
 
 /// When the masters report a change, saves the list of callers, and renews the server's certificate or gets its first

@@ -39,8 +39,8 @@ pub async fn poll(server: &Server) -> anyhow::Result<Duration> {
     Ok(PERIOD)
 }
 
-/// If an earlier process of this chunkserver was interrupted while it requested its certificate, requests it again.
-/// The masters may have logged it, and refuse the stores without it.
+/// Repeats a certificate request that an earlier process did not complete. The masters may have issued the
+/// certificate already, and then refuse stores that do not present it.
 pub async fn finish(server: &Server) {
     if let Err(error) = enroll(server).await {
         let error = format!("{error:#}");

@@ -40,11 +40,10 @@ pub struct Lease<'a> {
     pub newest: &'a mut MasterStateFile,
     /// Receives the shard's reports about the lease.
     pub events: &'a mut mpsc::UnboundedReceiver<LeaseEvent>,
-    /// Why the disk has failed.
     pub failed: &'a Mutex<Option<String>>,
     pub heartbeat_now: &'a Notify,
-    /// Whether the masters decode the trailing fields that newer versions added (`Late`). The first heartbeat
-    /// tries them, or the store would serve without the fences.
+    /// Whether heartbeats include the trailing fields of newer versions (`Late`). True until the masters fail
+    /// to decode them, since without these fields the store gets no fences.
     pub takes_late_fields: &'a AtomicBool,
 }
 
@@ -53,7 +52,6 @@ pub struct Lease<'a> {
 struct AckState {
     /// The stores in the store table that are not declared lost.
     stores: Vec<u32>,
-    /// Versions of the table of stores and of the access list.
     table: u64,
     access: u64,
     /// Durable replica removals that the next heartbeat confirms.
@@ -338,7 +336,7 @@ pub async fn probe_channel(to: &mpsc::UnboundedSender<ToShard>) -> Option<Report
 /// The background work of a store since the last heartbeat.
 #[derive(Default)]
 struct Progress {
-    /// Bytes that were copied to new replicas and bytes that were defragmented, as far as they have been logged.
+    /// The totals at the last log message.
     copied: u64,
     defragmented: u64,
     /// Bytes that had been defragmented at the last heartbeat.

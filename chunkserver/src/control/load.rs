@@ -19,8 +19,8 @@ const VERSION_POLL: Duration = Duration::from_secs(1);
 /// Pause after masters of an earlier build have refused a report. They may be upgraded meanwhile.
 const UNSUPPORTED_PAUSE: Duration = Duration::from_secs(60);
 
-/// Reports the load of a store as long as it has this lease. `index` is its position in the configuration. If masters
-/// of an earlier build have refused a heartbeat with newer trailing fields (`Late`), it also finds out when all of them accept these.
+/// Reports the load of the store at `index` in the configuration during this lease. Also sets
+/// `takes_late_fields` again once all masters accept the newer trailing fields (`Late`).
 pub async fn report(
     server: &Server,
     index: usize,

@@ -74,12 +74,10 @@ pub struct MasterStateFile {
     written_at: Instant,
     /// The file is written on a thread of its own, since a slow disk must not end the leases of other stores.
     writing: Option<JoinHandle<()>>,
-    /// Whether the masters know the request that checks their log.
     can_check: bool,
-    /// When the masters' log is checked next.
     check_at: Instant,
-    /// The last entry of the masters' log when it was checked. It becomes part of the newest state with the next
-    /// renewal of the lease: these masters may be older, and then the newest ones lack this entry.
+    /// The masters' last log entry at the latest check. Only the next accepted renewal moves it into
+    /// `newest`: an entry from outdated masters would make the store refuse the current ones.
     unconfirmed: Option<LogEntry>,
 }
 
@@ -105,9 +103,9 @@ impl MasterStateFile {
         }
     }
 
-    /// The masters have granted a lease. Returns false if they are older than the newest known state, or do not
-    /// answer; then nothing changes. The log is compared before their numbers are accepted: masters that were
-    /// started from an old copy grant leases, too, and would reach a higher number than those of the newest.
+    /// Accepts a new lease, unless the masters are older than the newest known state or do not answer. The
+    /// numbers alone prove nothing, so the log is checked, too: masters started from an old copy keep
+    /// granting leases, and their numbers can overtake those of the current masters.
     pub async fn accept_lease(
         &mut self,
         masters: &Masters,
@@ -156,8 +154,8 @@ impl MasterStateFile {
         is_newer
     }
 
-    /// Checks from time to time whether the masters' log still contains the last known entry. Returns false
-    /// only if it does not, but not if the masters do not answer.
+    /// Checks periodically that the masters' log still contains the last known entry. Returns false only if
+    /// the masters answer that the entry is missing.
     pub async fn check_log(&mut self, masters: &Masters, store: StoreId) -> bool {
         self.compare_log(masters, store).await != Some(false)
     }

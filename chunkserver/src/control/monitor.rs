@@ -30,11 +30,9 @@ struct StoreView {
     /// Bytes that the store may use.
     capacity: u64,
     report: Option<Report>,
-    /// When the last complete scrub ended.
     scrubbed: Option<SystemTime>,
     /// The time of a scrub that is recorded in the store's directory.
     scrub_recorded: Option<SystemTime>,
-    /// The number of slow requests already reported to the masters.
     slow_reported: u64,
 }
 

@@ -65,9 +65,9 @@ impl PositionReports {
             ),
             Comparison::Unanswered => {
                 if answer == Err(None) {
-                    // Connect to the leader by a request that all builds know. Masters of earlier builds
-                    // refuse `AskPosition` whether they lead or not, so the search for the leader would wait
-                    // in vain for one that is silent.
+                    // Find the leader with a request that all builds know. Masters of earlier builds refuse
+                    // `AskPosition` whether they lead or not, so a search with that request would keep
+                    // waiting for a master that is down.
                     fetch_rules(&server.lease_conn, Instant::now() + HEARTBEAT_TIMEOUT).await;
                 }
                 return Ok(answer);

@@ -41,7 +41,6 @@ const RECOVERED_PAUSE: Duration = Duration::from_millis(500);
 struct Shared {
     /// The store's id and its last lease.
     current: Mutex<(StoreId, SessionId)>,
-    /// Why the disk has failed.
     failed: Mutex<Option<String>>,
     heartbeat_now: Notify,
 }
@@ -92,7 +91,7 @@ pub async fn store(
     outcome
 }
 
-/// Repeats to the masters that a store has failed. A new leader only knows that it is down.
+/// Keeps reporting a store's failure, since a new leader would otherwise know only that the store is down.
 pub async fn repeat_failure(server: &Server, store: usize) -> Infallible {
     loop {
         if let Some((store, session)) = server.monitor.last_lease(store) {

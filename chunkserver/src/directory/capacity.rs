@@ -34,7 +34,8 @@ impl Devices {
 pub struct DiskShare {
     dir: PathBuf,
     segment_bytes: u64,
-    /// The configured number of stores on the disk. If the server itself has more there, their number counts.
+    /// The configured number of stores on the disk. If this server has opened more stores there, the higher
+    /// number counts.
     stores_on_disk: u64,
     device: u64,
     devices: Devices,

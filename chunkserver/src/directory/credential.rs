@@ -80,8 +80,8 @@ pub fn read(dir: &Path) -> anyhow::Result<Option<CredentialCopy>> {
     Ok(Some(CredentialCopy { latest, earlier, written }))
 }
 
-/// Writes the server's credential to one of its data directories. A disk that comes from another server keeps that
-/// server's, which is needed to take its store over.
+/// Writes the server's credential to one of its data directories. A disk from another server keeps its old
+/// credential, which authorises the transfer of its store.
 pub fn save(dir: &Path, copy: &CredentialCopy) -> anyhow::Result<()> {
     let owner = copy.latest.credential.principal();
     if let Ok(Some(found)) = read(dir)

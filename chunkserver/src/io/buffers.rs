@@ -18,7 +18,7 @@ const POOLED_MAX: usize = 128;
 const UNUSED_MAX: Duration = Duration::from_secs(5);
 /// A request for more bytes than this gets the buffer of a whole fragment.
 const POOLED_FROM: usize = PIECE_BYTES_MAX / 4 * 3;
-/// Smaller buffers are kept for reuse if they have at most this many blocks.
+/// Maximum size of a pooled small buffer, in blocks.
 const SMALL_BLOCKS: usize = 16;
 /// Maximum number of pooled buffers of each small size. Most log batches use them.
 const SMALL_MAX: usize = 4;
@@ -36,7 +36,7 @@ struct HugePage(NonNull<u8>);
 
 // SAFETY: only the buffers use the memory, each its own part.
 unsafe impl Send for HugePage {}
-// SAFETY: an `HugePage` gives no access to its memory; only the buffers do, each to its own part.
+// SAFETY: a `HugePage` gives no access to its memory; only the buffers do, each to its own part.
 unsafe impl Sync for HugePage {}
 
 impl HugePage {
@@ -46,8 +46,8 @@ impl HugePage {
         let Some(start) = NonNull::new(unsafe { alloc(HUGE_PAGE_LAYOUT) }) else {
             handle_alloc_error(HUGE_PAGE_LAYOUT)
         };
-        // SAFETY: the memory was just allocated, in whole pages. Without huge pages, the call fails, and all is only slower. All
-        // bytes are initialised before they are used.
+        // SAFETY: the memory was just allocated, in whole pages, and is initialised before use. If the kernel
+        // has no huge pages, `madvise` fails, which only costs speed.
         unsafe {
             libc::madvise(start.as_ptr().cast(), HUGE_PAGE_BYTES, libc::MADV_HUGEPAGE);
             start.write_bytes(0, HUGE_PAGE_BYTES);
@@ -100,7 +100,7 @@ thread_local! {
 pub struct AlignedBuf {
     ptr: NonNull<u8>,
     capacity: usize,
-    /// The area to which the memory belongs, if it was not allocated alone.
+    /// The huge page that contains the buffer. `None` if the buffer was allocated separately.
     huge_page: Option<Arc<HugePage>>,
 }
 

@@ -68,9 +68,8 @@ pub fn private_file_options() -> OpenOptions {
     options
 }
 
-/// Opens a file for direct writes, with a shared lock. After the process has been killed, the kernel may
-/// still carry out its writes. Each keeps the file open and thus the lock, and the next process waits for
-/// that before it reads (`dir::open`).
+/// Opens a file for direct writes, with a shared lock. Writes can outlive a killed process, and keep the file
+/// open and locked. So the next process can wait for them (`directory::open`).
 fn open_direct(path: &Path, make: bool, empty: bool) -> io::Result<File> {
     let file = common_net::disk::open_direct(private_file_options().create(make).truncate(empty), 0, path)?;
     rustix::fs::flock(&file, FlockOperation::NonBlockingLockShared)?;
@@ -145,8 +144,8 @@ impl Disk {
     async fn open(&self, file: FileRef) -> io::Result<Rc<OpenFile>> {
         loop {
             match self.try_open(file) {
-                // Retry: many connections can exhaust the descriptors. The disk and its data are intact. If it lasts, the disk
-                // seems to hang, and the store has no lease until it is over.
+                // Retry: many connections can exhaust the descriptors, but the disk is intact. A long
+                // shortage looks like a stalled disk, and suspends the store's lease.
                 Err(error) if is_fd_exhaustion(&error) => {
                     let path = path_of(&self.dir, file);
                     tracing::warn!(%error, path = %path.display(), "too many open files: waiting; raise LimitNOFILE");
@@ -236,9 +235,9 @@ impl Disk {
         Ok(buf.freeze(len))
     }
 
-    /// Writes data. The file of a checkpoint grows with the index, so its writes wait until the disk has
-    /// space. Until then, the other checkpoint is valid, and the log has what it lacks. When half of the log is
-    /// used, the store refuses writes of clients.
+    /// Writes data. A checkpoint file grows with the index, so its writes wait while the disk is full.
+    /// Meanwhile, recovery can use the other checkpoint and the log. When half of the log is used, the store
+    /// refuses clients' writes.
     async fn write(&self, file: FileRef, offset: u64, data: Bytes, durable: bool) -> io::Result<()> {
         loop {
             match self.try_write(file, offset, data.clone(), durable).await {

@@ -266,8 +266,8 @@ impl Sock {
         self.is_tls() && local_socket::is_this_process(&*self.io.socket(), named)
     }
 
-    /// Continues without TLS. Returns false if encrypted data is left, which must not be: the other side has to
-    /// wait for the end of the greeting.
+    /// Continues without TLS. Returns false if encrypted data is still buffered, which means that the peer
+    /// did not wait for the end of the greeting.
     pub fn make_plain(&self) -> bool {
         let mut tls = self.tls.borrow_mut();
         let is_empty = tls.as_ref().is_some_and(|sealed| !sealed.has_data());
@@ -277,8 +277,8 @@ impl Sock {
         is_empty
     }
 
-    /// Closes the connection after this time, unless the result is dropped before. A read in progress ends then;
-    /// it must not be dropped, or it could swallow data.
+    /// Closes the connection after `limit`, unless the returned guard is dropped first. Use this to time out
+    /// a read, since dropping the read's future could lose data.
     pub fn close_after(&self, limit: Duration) -> CloseLater {
         self.close_when(tokio::time::sleep(limit))
     }
@@ -334,7 +334,7 @@ impl Sock {
     /// buffer. Returns at once without TLS, or if there is data.
     pub async fn wait(&self) {
         if self.with_tls(|sealed| sealed.has_data()) == Some(false) {
-            // `recv` returns the end of the connection, or the error, again.
+            // Ignore the result: the next `recv` reports the same end of stream or error.
             let _ = self.receive(0, false).await;
         }
     }

@@ -29,8 +29,7 @@ pub enum LinkClass {
 
 /// Time limit for making a connection, and for the greeting on it.
 const DIAL_TIMEOUT: Duration = Duration::from_millis(300);
-/// After a failed attempt, the masters have this long to name another address. The next attempt waits for
-/// that, or until this time is over.
+/// How long to wait for a new address from the masters after a connection attempt has failed.
 const NEW_ADDRESS_WAIT: Duration = Duration::from_millis(100);
 
 /// Queues a message to another store. The first message makes the connection.

@@ -11,8 +11,8 @@ const SMALL_READ: usize = 28 * 1024;
 /// Number of bytes to receive at once where a large payload probably follows the header. It is small, since payload that arrives with
 /// the header must be copied.
 const LARGE_READ: usize = 4096;
-/// Size of a connection's receive buffer in bytes: at first, and once more has arrived than fits. There can
-/// be thousands of connections, and most are idle.
+/// Initial and maximum size of a connection's receive buffer, in bytes. The buffer starts small, since there
+/// can be thousands of idle connections.
 const BUFFER_BYTES_MIN: usize = 2 * LARGE_READ;
 const BUFFER_BYTES_MAX: usize = SMALL_READ + LARGE_READ;
 /// Payloads with more bytes than this are received into a buffer of their own.

@@ -23,8 +23,8 @@ pub struct SlowEntry {
     pub began: PendingRequest,
     /// When the reply was queued.
     pub answered: Instant,
-    /// For a write: the last replica to acknowledge it, and when all others had, in microseconds after its
-    /// receipt.
+    /// For a write: the replica that acknowledged last, and the microseconds from the write's receipt until
+    /// all other replicas had acknowledged.
     pub last_replica: Option<(StoreId, u64)>,
 }
 

@@ -31,15 +31,14 @@ const SAMPLES_MIN: usize = 4;
 const IDLE_MS: u64 = 1000;
 /// Maximum number of measurements in a period. More would not make the result more precise.
 const SAMPLES_MAX: usize = 64;
-/// The learned latency without copies moves towards each new measurement by this part (an eighth) of the
-/// difference.
+/// Each period moves the baseline latency by one eighth of its distance to the new measurement.
 const BASELINE_SMOOTHING: u64 = 8;
 /// While copies go on, they are slowed down to the minimum rate this often, for this many periods, to measure
 /// the latencies without them.
 const PROBE_INTERVAL_MS: u64 = 30_000;
 const PROBE_PERIODS: u32 = 5;
-/// Latencies may grow to this percentage of those without copies. The compared value is smoothed: each period
-/// moves it by a quarter of the difference (`GROWTH_SMOOTHING`), and counts for at most `GROWTH_MAX` percent.
+/// Copies slow down while latencies exceed this percentage of the baseline. The percentage is capped at
+/// `GROWTH_MAX` in each period, and then averaged with weight `1 / GROWTH_SMOOTHING`.
 const GROWTH_PERCENT: u64 = 200;
 const GROWTH_SMOOTHING: u64 = 4;
 const GROWTH_MAX: u64 = 800;
@@ -83,7 +82,6 @@ pub(crate) struct CopyThrottle {
     rate: Option<u64>,
     /// When the next fragment may be copied.
     next: Time,
-    /// Whether anything was copied since the rate was last adjusted.
     copied: bool,
     period: Time,
     /// The baseline probe, which measures latencies without copies: its remaining periods, the rate to
@@ -92,7 +90,7 @@ pub(crate) struct CopyThrottle {
     saved_rate: u64,
     probed_at: Time,
     gauges: [Gauge; 3],
-    /// The highest growth of latencies, smoothed, in percent.
+    /// Moving average of the worst latency, as a percentage of its baseline.
     growth: u64,
 }
 

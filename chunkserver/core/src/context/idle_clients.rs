@@ -6,15 +6,14 @@ use crate::context::{Context, Timer};
 use common::{ChunkHandle, Serial, Span, Time};
 use std::collections::{BTreeMap, VecDeque};
 
-/// Clients whose last writes are less than this part (one twentieth) of `CHUNK_ANSWERS_MS` apart are
-/// forgotten together.
+/// Number of buckets into which `CHUNK_ANSWERS_MS` is divided. The clients of a bucket expire together.
 const EXPIRY_BUCKETS: u64 = 20;
 
 /// Clients of a chunk that can be forgotten together: those that have written nothing after the write `until`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ExpiryBucket {
     until: Serial,
-    /// When the first write of this set was seen to be committed.
+    /// When the bucket's first write was known to be committed.
     since: Time,
     /// When none of these clients can retry any more.
     due: Time,

@@ -1,8 +1,9 @@
-//! Reports overwrites to the masters in place of clients of earlier builds.
+//! Reports overwrites to the masters on behalf of clients of earlier builds.
 //!
-//! Mounts keep the pages of a sealed chunk as long as the times of its file stay the same. Mounts of earlier builds do not
-//! change them at `fsync`. So the primary holds back its answer to their writes until the masters have done so. It asks them
-//! after the commit: otherwise a reader could keep the old data under the new times.
+//! Mounts cache the pages of a sealed chunk as long as the file's times stay the same. Mounts of earlier
+//! builds do not update these times at `fsync`. So the primary asks the masters to update them, and only then
+//! answers the write. The report follows the commit: otherwise a reader could cache the old data under the
+//! new times.
 
 use crate::context::{ClientRequest, Context, ReplyTo, refused};
 use crate::io::QueryKind;
@@ -23,7 +24,8 @@ impl Writer {
     /// The sender of a write to the chunk with this configuration and length. Only earlier builds leave out `create`.
     pub fn of(request: &ClientRequest, config: &ChunkConfig, length: u64) -> Writer {
         let needs_report = match request.msg {
-            // The masters seal the chunk of an upload or of a write-behind mount without its primary.
+            // The masters seal the chunks of uploads and write-behind mounts without telling the primary. So
+            // any write to existing bytes may overwrite a sealed chunk.
             ClientChunk::Write { offset: Some(at), create: None, .. } => {
                 config.sealed.is_some() || at < length
             }

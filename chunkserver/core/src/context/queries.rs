@@ -4,8 +4,8 @@ use std::num::NonZeroU32;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct QueryNumbers {
-    /// New requests get a higher number than this. It grows with each lease, and when a chunk is removed before the
-    /// masters have answered a request about it.
+    /// The highest number that new requests no longer use. A number is retired with each new lease, and when
+    /// a chunk with an unanswered request is removed.
     last_retired: u32,
     /// Requests with numbers up to this one were made before the present lease.
     before_lease: u32,

@@ -24,7 +24,6 @@ pub struct PushedFragment {
     pub request: RequestId,
     pub handle: ChunkHandle,
     pub index: u16,
-    /// Length of the whole write in bytes.
     pub total: u32,
     /// The stores that follow this one in the chain.
     pub chain: Vec<StoreId>,

@@ -1,15 +1,15 @@
-//! Detection of slow replicas. A write waits for the slowest replica of its chunk. The time in which it waits
-//! for one alone counts against that replica. A replica is slow if this takes half of a second, and each time
-//! longer than a disk should need, in two successive seconds. The primary then reports it to the masters as
-//! long as that goes on. A single second is not enough: a busy link may have lost a packet, and to send it
-//! again takes 0.2 s, or even 1 s.
+//! Detects slow replicas. A write waits for the slowest replica of its chunk, and the time during which only
+//! one acknowledgement is missing counts against that replica. A replica lags if such waits fill half of a
+//! one-second window, and are longer on average than a disk should need. After two lagging windows in a row,
+//! the primary reports it to the masters. One window is not enough: retransmitting a single lost packet takes
+//! 0.2 s, or even 1 s.
 
 use common::{Span, StoreId, Time};
 use std::collections::BTreeMap;
 
 /// Length of the measurement window, in milliseconds.
 const WINDOW_MS: u64 = 1000;
-/// Writes must wait for a slow replica alone for at least this percentage of the period.
+/// A replica lags only if writes wait for it alone during this percentage of a window.
 const SHARE_PERCENT: u64 = 50;
 /// Minimum mean duration of the waits for a replica to count as slow, in milliseconds.
 const MEAN_MS: u64 = 20;

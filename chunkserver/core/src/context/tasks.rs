@@ -18,14 +18,12 @@ pub(crate) enum Task {
     Resume(ChunkHandle),
     /// Add a fork to the chunks. The log has its record already, and its blocks are counted.
     AddFork { state: Box<ChunkState>, has_unsaved_checksums: bool },
-    /// Remove a replica from this store.
     Remove(ReplicaRemoval),
     /// The chunk has a new configuration in this epoch. Abort any incoming copy for an older epoch, and check
     /// whether the chunk was truncated.
     Configured(ChunkHandle, Epoch),
     /// A read has found that the data of this chunk does not match its checksums.
     Corrupt(ChunkHandle),
-    /// The scrub's read is complete.
     Scrubbed(ReadResult),
     /// The read of the data with this index in the mover's batch is complete.
     MoveRead(usize, ReadResult),

@@ -42,8 +42,8 @@ pub(crate) enum Timer {
 }
 
 impl Timer {
-    /// Whether the timer is set again whenever it fires, as long as there is a reason. A chunk has only one
-    /// timer of each such kind. If new ones were added to those already set, their number would grow.
+    /// Whether the timer's handler sets it again. Such a timer is set at most once for each chunk, or
+    /// duplicates would accumulate.
     fn is_repeating(self) -> bool {
         use Timer::*;
         matches!(

@@ -18,7 +18,8 @@ pub(crate) struct Tombstones {
     horizon: ChunkHandle,
     /// Chunks with lower handles are old enough for the next horizon.
     next_horizon: ChunkHandle,
-    /// The next handle that the masters reported at some time, and when that was.
+    /// A sample of the masters' next chunk handle, with its time. The handle becomes `next_horizon` once the
+    /// sample is old enough.
     reported: Option<(Time, ChunkHandle)>,
     /// Chunks whose tombstones have changed since the last `prune`. `since` is the number of records that had
     /// been queued for the log at that time.
@@ -38,7 +39,7 @@ impl Tombstones {
         self.min_epochs.get(&handle).copied().unwrap_or_default()
     }
 
-    /// Whether the masters have told this store that the chunk is deleted, of which it had a replica or a strip.
+    /// Whether a tombstone of the chunk, or of one of its strips, says that the chunk is deleted.
     pub fn is_deleted(&self, handle: ChunkHandle) -> bool {
         std::iter::once(handle).chain(handle.strips()).any(|copy| self.min_epoch(copy) == Epoch::DELETED)
     }

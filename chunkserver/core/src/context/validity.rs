@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 pub(crate) struct ValidityTokens(BTreeMap<u32, u64>);
 
 impl ValidityTokens {
-    /// The token of the chunk's slot. If it has none, it gets the token `fresh`.
+    /// The token of the chunk's slot. An empty slot gets the token `fresh`.
     pub fn token(&mut self, handle: ChunkHandle, fresh: u64, out: &mut Outbox) -> u64 {
         let slot = slot_of(handle);
         *self.0.entry(slot).or_insert_with(|| {

@@ -22,9 +22,8 @@ use common::wire::chunk_master::{RepairInstruction, ReplicaRemoval};
 use common::{ChunkHandle, Epoch, Mutant, Serial, Span, StoreId, Time};
 use std::collections::BTreeMap;
 
-/// A request without an answer is repeated after this time, in milliseconds, since the primary may not have
-/// been able to answer it. It keeps its number. So a late answer still counts, and the primary does not send
-/// the data twice.
+/// Retry interval of an unanswered request, in milliseconds. A retry has the same nonce, so a late answer
+/// still counts, and the primary does not send the data twice.
 const RETRY_MS: u64 = 100;
 /// The retry interval in the last round, in milliseconds. It is shorter because writes wait.
 const RETRY_LAST_ROUND_MS: u64 = 10;
@@ -68,8 +67,8 @@ struct IncomingCopy {
     round: Option<LogPoint>,
     rounds: u32,
     round_bytes: u64,
-    /// When the copy rate allows the next request, and how many bytes the last one transferred. That number,
-    /// and not the maximum, is charged for the next request, because most chunks are small.
+    /// When the throttle allows the next request, and the size of the last reply. The next request is charged
+    /// this size and not the maximum, because most chunks are small.
     allowed_at: Option<Time>,
     last_bytes: u64,
     /// The number of the open request, or 0 if there is none, and when it is repeated.

@@ -18,7 +18,8 @@ impl Node {
         self.cx.young_chunks.require_confirmation();
     }
 
-    /// The fenced ids whose writes this store has admitted as the primary, and has not committed yet, each with the chunk.
+    /// The fenced clients whose writes this store has admitted as primary but not committed, each with the
+    /// chunk.
     pub fn uncommitted_fenced(&self) -> Vec<(ClientId, ChunkHandle)> {
         let busy = self.cx.lists.busy.iter().filter_map(|handle| self.chunks.get(*handle));
         let writers = busy.flat_map(|chunk| {

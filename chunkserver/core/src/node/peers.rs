@@ -177,9 +177,9 @@ impl Node {
         }
     }
 
-    /// A store cannot be reached. Reports it at once for each chunk that may wait for it. The masters may
-    /// refuse, since they do not know yet that its process has ended. So the store counts as late, and is
-    /// reported again, until a message from it arrives.
+    /// Reports an unreachable store for each chunk that may wait for it. The masters may refuse the report,
+    /// since they may not know yet that the store's process has ended. So the reports repeat until the store
+    /// sends a message.
     pub(super) fn on_peer_unreachable(&mut self, peer: StoreId) {
         self.cx.peers.unreachable.insert(peer);
         self.strips.on_connection_lost(peer, &self.chunks, &mut self.cx);

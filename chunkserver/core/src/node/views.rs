@@ -40,7 +40,6 @@ pub struct Stats {
     /// Everything that the store has acknowledged is before this position of its log.
     pub log_position: u64,
     pub staged_bytes: u64,
-    /// Number of the latest snapshot that the store knows of.
     pub snapshot: u64,
     /// Number of chunks that are being copied to this store.
     pub copies: u64,
@@ -59,7 +58,6 @@ pub struct Stats {
     pub scrubbed_bytes: u64,
     /// How much of the scrub's present pass is done, in thousandths.
     pub scrub_per_mille: u16,
-    /// Checksum mismatches found on reads.
     pub corrupt: u64,
     pub tombstones: u64,
     /// Writes that were committed since the process started: as primary, and as secondary.
@@ -122,7 +120,7 @@ impl Node {
         later.filter_map(|chunk| chunk.state.reported_strip())
     }
 
-    /// The lowest epoch in which the store accepts this replica or strip. Its removal raises that.
+    /// The lowest epoch in which the store accepts this replica or strip.
     pub fn tombstone(&self, copy: ChunkHandle) -> Epoch {
         self.cx.tombstones.min_epoch(copy)
     }

@@ -103,8 +103,8 @@ impl Chunk {
         self.epoch() == epoch && self.config().primary == primary
     }
 
-    /// Whether this store is no replica of the chunk in this epoch. In a later epoch than it knows, it may be
-    /// a replica again and not know it yet.
+    /// Whether this store is known not to be a replica in `epoch`. False for epochs later than the local one,
+    /// in which the store may have been added again.
     pub fn is_removed_at(&self, epoch: Epoch) -> bool {
         self.state.removed && epoch <= self.epoch()
     }

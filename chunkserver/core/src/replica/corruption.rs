@@ -23,7 +23,7 @@ impl Chunk {
 }
 
 impl ChunkMut<'_> {
-    /// Another replica has committed a record that this one lacks, although a commit needs all of them.
+    /// Marks the replica for replacement because it lacks a committed record.
     pub(super) fn found_incomplete(&mut self, cx: &mut Context) {
         self.set_completeness(Completeness::Incomplete);
         self.mark_for_replacement(cx);

@@ -106,8 +106,8 @@ impl ReplicaMut<'_> {
     /// From this epoch on, the store is no replica of the chunk. Ends all that is in progress.
     pub fn leave(&mut self, epoch: Epoch, cx: &mut Context) {
         let (handle, is_deleted) = (self.chunk.handle(), epoch == Epoch::DELETED);
-        // Clients take `StaleEpoch` as proof that a write was not carried out. But the next primary may
-        // commit writes that this one has admitted, so these get `Reconfiguring`.
+        // Clients take `StaleEpoch` as proof that a write had no effect. But the next primary may still
+        // commit admitted writes, so their clients get `Reconfiguring`.
         self.step_down(if is_deleted { Code::NoSuchChunk } else { Code::Reconfiguring }, cx);
         let code = if is_deleted { Code::NoSuchChunk } else { Code::StaleEpoch };
         self.chunk.refuse_waiting(refused(code, handle), cx);

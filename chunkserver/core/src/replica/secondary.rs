@@ -178,9 +178,10 @@ impl ReplicaMut<'_> {
     /// answers.
     pub fn on_new_epoch(&mut self, config: ChunkConfig, cx: &mut Context) {
         if self.primary.as_ref().is_some_and(|primary| primary.is_deleted()) && config.sealed.is_none() {
-            // This store may have promised a client that no further write is acknowledged. The new primary gets no
-            // answer, turns to the masters, and learns there that the chunk is deleted. The new primary of a sealed chunk asks
-            // them anyway, and must be able to take over, since a snapshot may still need the chunk.
+            // This store may have promised a client that no further write is acknowledged, so it does not
+            // answer. The new primary then asks the masters, and learns that the chunk is deleted. Sealed
+            // chunks are exempt: their new primary asks the masters anyway, and a snapshot may need the
+            // takeover.
             return;
         }
         let (epoch, ticket) = (config.epoch, OnDurable::Config(config.handle, config.epoch));

@@ -4,9 +4,9 @@
 use common::wire::chunk_master::LogEntry;
 use common::{ChunkHandle, SessionId};
 
-/// The newest state of the masters that a store has seen. Their responses contain everything that was
-/// committed before, whichever master leads, and they assign no number twice. So neither number ever
-/// decreases, and their log keeps the entry, unless they were started from an older state.
+/// The newest state of the masters that a store has seen. Every leader knows all committed changes, and no
+/// number is assigned twice. So `session` and `next_chunk` never decrease, and `entry` stays in the log,
+/// unless the masters were started from an older state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MasterState {
     /// The last lease that the store received.
@@ -18,8 +18,8 @@ pub struct MasterState {
 }
 
 impl MasterState {
-    /// Compares a response of the masters with the newest known state. If theirs is older, returns false and
-    /// changes nothing.
+    /// Adopts the state in a response of the masters. Returns false, and changes nothing, if that state is
+    /// older.
     pub fn accept(&mut self, session: SessionId, next_chunk: ChunkHandle) -> bool {
         let is_recovered = session.generation() > self.session.generation();
         let is_newer = is_recovered || (session >= self.session && next_chunk >= self.next_chunk);

@@ -111,8 +111,8 @@ pub(crate) struct Lease {
     answered: Time,
     /// The last snapshot that the masters have named.
     snapshot: u64,
-    /// All fences that the store has received, and the number of the last one that came under this lease. Masters that were
-    /// restored from a backup use numbers again.
+    /// All fences received, and the number of the last one under this lease. The number restarts with each
+    /// lease, since masters restored from a backup reuse numbers.
     fences: Fences,
     last_fence: u64,
     /// Removals that are not durable yet.
@@ -167,8 +167,9 @@ impl Lease {
             self.fences.add(fence.last);
             self.last_fence = self.last_fence.max(fence.number);
         }
-        // A client waits until all stores know of the snapshot or the fence, and a primary may wait for the confirmation
-        // of a removal. If the answer does not extend the lease, the masters have more removals.
+        // Send the next heartbeat at once if somebody waits for it: a client for the confirmation of a
+        // snapshot or fence, a primary for that of a removal, or the masters, who withhold the extension
+        // while they have more removals to send.
         let is_awaited = snapshot > self.snapshot
             || !fences.is_empty()
             || removals.iter().any(|removal| !removal.discard)

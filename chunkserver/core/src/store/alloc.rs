@@ -11,8 +11,8 @@ pub(crate) const LONG_RUN_BLOCKS: u32 = (WRITE_BYTES_MAX / BLOCK_BYTES) as u32;
 pub(crate) const PIECE_BLOCKS: u32 = (PIECE_BYTES_MAX / BLOCK_BYTES) as u32;
 pub(crate) const WINDOW_BLOCKS: u32 = 4 * LONG_RUN_BLOCKS;
 
-/// Short writes first use up short runs if more than this part (one eighth) of all blocks is in such runs.
-/// Otherwise they get consecutive space, so that data written together stays together.
+/// Short writes fill short runs first once these make up more than an eighth of all blocks. Until then they
+/// get consecutive blocks, so that data written together stays together.
 const SCATTERED_DIVISOR: u64 = 8;
 /// Number of runs to examine for a short write. After that it gets a part of a long run.
 const SCANNED_RUNS_MAX: u32 = 64;
@@ -66,7 +66,6 @@ pub struct Alloc {
     short_blocks: u64,
     /// Free blocks in holes (`is_hole`).
     hole_blocks: u64,
-    /// The windows that compaction is emptying. New data goes there only if it finds no other space.
     victims: BTreeSet<Window>,
     /// Where the last allocation ended. The next search starts there.
     cursor: (u32, u32),

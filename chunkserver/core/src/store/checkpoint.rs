@@ -14,8 +14,8 @@ use common::checksum::crc32c;
 use common::{ChunkHandle, Epoch};
 use std::collections::BTreeMap;
 
-/// After at least this many blocks of changes, and at least as many as the full checkpoint has, the next one
-/// is full again. So large files are at most twice as long as necessary.
+/// A file is rewritten with a full checkpoint once its incremental checkpoints have this many blocks, and are
+/// as large as its full one. So large files are at most twice as long as necessary.
 const INCREMENTAL_BLOCKS_MIN: u32 = 8;
 
 /// The length and last checkpoint of a checkpoint file that this process has written.

@@ -322,7 +322,7 @@ impl Page {
         good.filter(|p| p.number == number).max_by_key(|p| p.version)
     }
 
-    /// The higher version of a pair, unless a copy is damaged or the page was never written.
+    /// The newer version in a pair of pages. `None` if either copy is damaged, or the page was never written.
     pub(super) fn version_of_intact(pair: &[u8], number: u32) -> Option<u64> {
         let version = |copy: &[u8]| {
             if copy.iter().all(|b| *b == 0) {
@@ -359,11 +359,9 @@ pub const CHECKPOINT_HEAD_BYTES: usize = 32;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CheckpointHead {
     pub sequence: u64,
-    /// Number of the block in its file.
     pub index: u32,
     /// Bytes of the entries in the block.
     pub len: u32,
-    /// Whether this is the last block of its checkpoint.
     pub last: bool,
     /// CRC-32C of the entries.
     pub crc: u32,
@@ -445,7 +443,6 @@ pub struct ChunkDump {
     pub removed: bool,
     /// Length of the committed data in bytes.
     pub length: u32,
-    /// The last committed write.
     pub last: LogPoint,
     /// Answers to clients, for retries.
     pub answers: Vec<Answers>,
@@ -459,11 +456,9 @@ pub struct ExtentDump {
     pub len: u32,
     /// Bytes of the run that precede the extent.
     pub skip: u32,
-    /// Length of the whole run in bytes.
     pub run: u32,
     /// Segment and first block, or the data with its checksums if it is only in the log.
     pub place: Result<(u32, u32), (Vec<u8>, Vec<u32>)>,
-    /// The last write to this extent.
     pub last: LogPoint,
 }
 

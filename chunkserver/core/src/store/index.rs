@@ -44,7 +44,6 @@ pub struct Extent {
     pub len: u32,
     /// Bytes of the run that precede the extent.
     pub skip: u32,
-    /// Length of the whole run in bytes.
     pub run: u32,
     /// Where the data of the run is.
     pub location: Location,
@@ -152,7 +151,6 @@ const LEAF_MAX: usize = 128;
 pub struct Extents {
     /// The extents in order, in leaves. No leaf is empty, and most chunks have only one.
     leaves: Vec<Vec<Extent>>,
-    /// Number of extents that are not written back yet.
     inline: usize,
 }
 

@@ -36,7 +36,6 @@ pub struct Log<T> {
     tail: u64,
     queue: VecDeque<Queued<T>>,
     queue_bytes: usize,
-    /// Number of records that were ever queued.
     queued: u64,
     /// Number of queued records that must be written at once.
     urgent: usize,
@@ -174,15 +173,14 @@ impl<T> Log<T> {
         self.in_flight.is_none() && self.queue.is_empty()
     }
 
-    /// When the next batch is due, if only records that nobody waits for are queued and no batch is being
-    /// written. With a full ring this can be in the past: the end of the checkpoint then leads to the next
-    /// batch.
+    /// The deadline of the first lazy record, if no urgent record is queued and no batch is being written.
+    /// With a full ring, the deadline can be in the past, and the end of the checkpoint triggers the batch.
     fn due(&self) -> Option<Time> {
         let idle = self.in_flight.is_none() && self.urgent == 0;
         self.queue.front().filter(|_| idle)?.lazy_until
     }
 
-    /// When to call `next_batch` if its next batch is not due yet.
+    /// When to call `next_batch`, if that time is still in the future.
     pub fn next_due(&self, now: Time) -> Option<Time> {
         self.due().filter(|due| *due > now)
     }

@@ -37,7 +37,7 @@ use state::ChunkState;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// Allocate the next extent segment when less than this part (one half) of a segment is free.
+/// The next extent segment is allocated when less than half of a segment is free.
 const PREALLOCATE_DIVISOR: u64 = 2;
 /// After the file system has refused a new segment, try again this much later: other programs may have freed space.
 const ALLOCATE_RETRY: Span = Span::from_ms(5000);
@@ -135,9 +135,9 @@ pub enum StoreEvent {
 pub enum SpaceClass {
     /// New data, which can still be refused. It leaves the whole reserve free.
     Normal,
-    /// The first few bytes of a chunk may use half of the reserve. The file may have been emptied for them:
-    /// if they were refused, it would have neither its old content nor the new one. Half is enough, since the
-    /// masters place no more chunks on a full store.
+    /// The first write to a chunk may use half of the reserve. The writer may just have emptied the file, so
+    /// a refusal would leave neither the old content nor the new. Half is enough, since the masters place no
+    /// more chunks on a full store.
     First,
     /// Data that a primary has already admitted, or that is only moved within the store, may use the whole
     /// reserve.
@@ -220,11 +220,9 @@ pub struct Store {
     /// Pages that a checkpoint wrote while they were being read. They must be read again.
     stale_pages: BTreeSet<crc::PageKey>,
     deferred_frees: VecDeque<DeferredFree>,
-    /// Extent segments with completed writes that no completed flush covers. The value is the first token
-    /// that was unused when the last of these writes completed: a flush with this token or a later one covers
-    /// them.
+    /// Extent segments with completed but unflushed writes, each with the lowest token that a flush must have
+    /// to cover these writes.
     unflushed_segments: BTreeMap<u32, Token>,
-    /// Operations of the current log batch that are not complete.
     batch_ops: usize,
     /// When the current log batch was submitted, if it contains writes, and whether it refers to extents.
     flushing: Option<(Time, bool)>,
@@ -371,8 +369,8 @@ impl Store {
         self.alloc.take(bytes.div_ceil(BLOCK_BYTES as u32), is_last).ok_or(none)
     }
 
-    /// Allocates one run for new data of several fragments. `None` if they should get their blocks one by one: there is no
-    /// such run, or they can use up the rest of the current one.
+    /// Allocates one run for a write of several fragments. `None` means that each fragment should be
+    /// allocated separately: no run is long enough, or the fragments can fill the rest of the current run.
     pub(crate) fn allocate_contiguous(&mut self, bytes: u32) -> Option<Blocks> {
         if self.alloc.would_leave_hole(bytes.div_ceil(BLOCK_BYTES as u32)) {
             return None;
@@ -796,7 +794,6 @@ pub struct Recovered {
     /// Allocated blocks to which only the older checkpoint refers. They are kept until the next checkpoint is
     /// written, since recovery may need the older one until then.
     pub pinned_blocks: Vec<Blocks>,
-    /// Number of log records that were replayed.
     pub replayed: u64,
 }
 

@@ -63,7 +63,8 @@ impl PageVersions {
         used: impl Iterator<Item = Blocks>,
         crcs: &mut CrcTable,
     ) -> Result<(), RecoverError> {
-        // If the log has the checksums of all data of a page, its segment may have been released since the checkpoint.
+        // Check only pages with a needed checksum that the log lacks. The segment of any other page may have
+        // been released since the checkpoint.
         let segments: BTreeSet<u32> = self.0.iter().map(|((segment, _), _)| *segment).collect();
         let mut needed = BTreeSet::new();
         for Blocks { segment, block, count } in used.filter(|blocks| segments.contains(&blocks.segment)) {

@@ -52,7 +52,6 @@ pub enum Part {
 pub struct ReadJob {
     /// The parts of the range, by offset.
     pub parts: Vec<Part>,
-    /// Number of disk operations that are not complete.
     pub pending: usize,
     pub failed: Option<Code>,
 }

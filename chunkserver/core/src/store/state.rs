@@ -31,7 +31,6 @@ pub struct ChunkState {
     pub removed: bool,
     /// Length of the committed data in bytes.
     pub length: u32,
-    /// The last committed record.
     pub last: LogPoint,
     /// Where the committed data is.
     pub extents: Extents,

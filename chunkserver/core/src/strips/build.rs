@@ -59,7 +59,7 @@ pub(super) struct Build {
     is_urgent: bool,
     label: Option<Label>,
     step: Step,
-    /// The bytes that were read back, and the checksum of those of the present strip.
+    /// Number of bytes read back so far, and the running checksum of the current strip.
     verified: u32,
     crc: Crc64,
     /// The position of the strip that is built again on its own store, because it is damaged.

@@ -60,9 +60,9 @@ pub fn strips_of(code: ErasureCode, chunk: &[u8]) -> Vec<Bytes> {
     strips
 }
 
-/// The positions of the wrong parts in a row that has a part of each strip, in whole blocks. Each code has at least two parity
-/// strips, so a block that is wrong in one strip is the only one without which the others agree. `None` if a block is wrong in
-/// several strips.
+/// The positions of the wrong parts in a complete row of whole blocks. A strip is wrong in a block if the
+/// other strips agree without it, which is unambiguous with two or more parity strips. `None` if the same
+/// block is wrong in several strips.
 pub fn wrong_strips(code: ErasureCode, row: &[Bytes]) -> Option<BTreeSet<usize>> {
     let mut wrong = BTreeSet::new();
     for at in (0..row[0].len()).step_by(BLOCK_BYTES) {

@@ -119,7 +119,6 @@ struct Gather {
     /// The strip positions with a request in flight, and the deadline for each reply.
     in_flight: BTreeMap<usize, Time>,
     parts: Parts,
-    /// The number of strips that are damaged in this range.
     damaged: usize,
     deadline: Time,
 }

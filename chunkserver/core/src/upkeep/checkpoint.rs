@@ -39,8 +39,8 @@ const TRIGGER_LOG_EIGHTHS: u64 = 2;
 const QUIET_MS: u64 = 5000;
 /// Minimum number of bytes in the log for a checkpoint after a quiet period.
 const QUIET_BYTES: u64 = 1024 * 1024;
-/// A checkpoint that frees space writes back at full speed if less than this part of the ring is in use. Otherwise
-/// clients come first, which can take seconds.
+/// A checkpoint that frees space writes back at full speed if less than 1/32 of the ring is in use. Otherwise
+/// the write-back is paced for the sake of clients, and can take seconds.
 const UNPACED_LOG_DIVISOR: u64 = 32;
 const TOMBSTONES_PER_ENTRY: usize = 4096;
 
@@ -80,7 +80,6 @@ pub(crate) struct Checkpoint {
     pub write_back: WriteBack,
     /// Sequence number of the last durable checkpoint.
     sequence: u64,
-    /// Number of disk operations in progress.
     pending: usize,
     /// The content of each of the two checkpoint files, if this process has written it.
     written: [Option<CheckpointFile>; 2],
@@ -90,7 +89,8 @@ pub(crate) struct Checkpoint {
     entries: VecDeque<Vec<u8>>,
     tombstones: VecDeque<(ChunkHandle, Epoch)>,
     horizon: Option<ChunkHandle>,
-    /// The checkpoint that precedes this one in its file, and the number of the next block.
+    /// The file state on which an incremental checkpoint builds (`None` for a full one), and the next block
+    /// to write.
     after: Option<CheckpointFile>,
     next_block: u32,
 }
@@ -282,10 +282,9 @@ impl Checkpoint {
         let (queued, in_batches) = cx.store.log.records();
         cx.tombstones.prune(queued, in_batches, |handle| chunks.contains(handle));
         let file = self.file();
-        // The log can be replayed from any checkpoint in a file, but it does not say which blocks
-        // the mover has given up. These may be reused only when no checkpoint refers to them, or
-        // recovery could go back to such a one if newer ones are damaged. So write a full checkpoint, which
-        // replaces the file.
+        // Vacated blocks may be reused only when no checkpoint refers to them: the log does not record moves,
+        // and recovery can fall back to any earlier checkpoint in a file. So after moves, replace the file
+        // with a full checkpoint.
         let after = self.written[file].filter(|w| !w.needs_rewrite() && !mover.holds_blocks());
         chunks.freeze(file, after.is_none());
         self.position = cx.store.log.head();
@@ -326,7 +325,8 @@ impl Checkpoint {
                 // again later would count instead of the new one.
                 *left += 1;
                 self.pending += 1;
-                // Recovery refuses a page that has gone back to a lower version. This one is above all earlier ones.
+                // Recovery refuses a page whose version has decreased, so choose a version above all earlier
+                // ones.
                 let version = (cx.store.config().incarnation << 32) + 2 * self.sequence;
                 self.write_page(key, &Page { version, ..Page::empty(key.1) }, cx);
                 let first = cx.store.crcs.cached(key).cloned().expect("it was just written");
@@ -355,8 +355,8 @@ impl Checkpoint {
                 let frees_victims = mover.compaction.has_pinned_blocks();
                 let free = mover.on_checkpoint_durable(cx.now);
                 if frees_victims || frees_trimmed {
-                    // With this record, a copy of the directory is refused if its checkpoints or its log are from
-                    // before the moves. It would have other chunks' data under valid checksums.
+                    // This record makes recovery refuse a copy of the directory whose checkpoints predate the
+                    // moves. Their chunks would refer to other chunks' data, with valid checksums.
                     cx.store.record(&Record::needing_checkpoint(sequence - 1), OnDurable::Free(free))
                 } else {
                     cx.store.free(free)

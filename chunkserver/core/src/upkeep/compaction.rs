@@ -26,8 +26,8 @@ use survey::{Goal, Plan, Survey};
 
 /// Fewer stranded bytes than this are not worth two checkpoints.
 const STRANDED_BYTES_MIN: u64 = 4 << 20;
-/// A round begins if more than this part of all free space is stranded: a sixteenth, or a quarter while clients write. It
-/// aims at half of that.
+/// A round begins when a sixteenth of the free space is stranded, or a quarter while clients write. The round
+/// aims to bring the stranded space down to half of this threshold.
 const STRANDED_DIVISOR: u64 = 16;
 const STRANDED_DIVISOR_BUSY: u64 = 4;
 /// Clients that write more than this many bytes per second keep the store busy.
@@ -83,7 +83,6 @@ struct Round {
     /// Where the data goes, in this order. Other writes may have allocated some of these blocks since the survey.
     destinations: VecDeque<Blocks>,
     holders: Holders,
-    /// Blocks that were in use in the victims, and blocks that were moved.
     live: u64,
     moved: u64,
 }
@@ -130,7 +129,6 @@ enum Phase {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Compaction {
     phase: Phase,
-    /// Earliest time of the next step.
     next: Time,
     /// The latest sample. `None` while there is nothing to gain.
     sample: Option<UsageSample>,

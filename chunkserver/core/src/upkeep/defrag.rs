@@ -23,8 +23,8 @@ const EXTENTS_MIN: usize = 8;
 const MEAN_BYTES: u64 = (PIECE_BYTES_MAX / EXTENTS_MIN) as u64;
 /// Extents of at least this many bytes stay where they are.
 const LONG_BYTES: u32 = (PIECE_BYTES_MAX / 2) as u32;
-/// Clients write little if it took them at least this long to fill the log since the last checkpoint, in
-/// milliseconds. Under a heavier load, data would be fragmented again as fast as it is moved.
+/// The write load counts as light if checkpoints are at least this many milliseconds apart. Under a heavier
+/// load, data would be fragmented again as fast as it is moved.
 const LIGHT_LOAD_MS: u64 = 20_000;
 
 /// Adjacent extents of a chunk, which become one.
@@ -75,7 +75,6 @@ pub(crate) struct Defrag {
     from: u32,
     /// From this time on, the next pause in writes is used to defragment. `None` if there is nothing to do.
     due: Option<Time>,
-    /// When the last checkpoint was complete.
     last: Option<Time>,
 }
 

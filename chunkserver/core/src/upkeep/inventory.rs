@@ -90,7 +90,6 @@ enum Step {
 /// The page that is being checked.
 #[derive(Clone, Copy, Debug, Default)]
 struct Page {
-    /// The page begins after this chunk.
     after: ChunkHandle,
     /// The lowest number of unresolved replicas and strips after any round, and the rounds since without
     /// progress.

@@ -21,13 +21,13 @@ use common::{ChunkHandle, Mutant, Span, Time};
 /// Maximum number of bytes that one checkpoint moves: about four times what the log contains when a
 /// checkpoint starts.
 pub(super) const BYTES_MAX: u64 = 256 << 20;
-/// Defragmentation takes at most this part (a quarter) of the free space, since the data exists twice for a while.
+/// Defragmentation uses at most a quarter of the free space, since the data exists twice for a while.
 const FREE_SPACE_DIVISOR: u64 = 4;
 /// Maximum rate in bytes per second. It protects clients that read the store's files directly, which
 /// `CopyThrottle` does not see.
 const BYTES_PER_S: u64 = 64 << 20;
-/// Pause after an attempt that failed for lack of time or space. Blocks that wait for another checkpoint also
-/// cause one after this time.
+/// Pause after moves have run out of time or space. Also the longest time that pinned blocks wait for a
+/// checkpoint.
 pub(super) const RETRY_PAUSE: Span = Span::from_ms(60_000);
 /// Moves end when this many eighths of the log's ring are in use. The rest must last until the index is written, or
 /// new writes would be refused. Compaction ends sooner, since it also runs while clients write much.
@@ -114,7 +114,6 @@ pub(crate) struct Mover {
     written: Vec<Relocation>,
     /// Number of bytes that this checkpoint may still move.
     budget_bytes: u64,
-    /// When the next data may be read.
     next: Time,
     /// Blocks that this checkpoint vacates, blocks to which only the older checkpoint refers, and since when
     /// there are any of the latter.
@@ -136,8 +135,7 @@ impl Mover {
         self.vacated.extend(self.trims.run_round(chunks, cx));
     }
 
-    /// Whether there are blocks to which a checkpoint file still refers, although the log does not say what
-    /// became of them.
+    /// Whether a checkpoint file still refers to blocks that moves or trims have vacated.
     pub fn holds_blocks(&self) -> bool {
         !self.vacated.is_empty() || !self.pinned_blocks.is_empty()
     }
@@ -152,8 +150,7 @@ impl Mover {
         self.has_moves() || self.held_since.is_some() || self.trims.needs_checkpoint()
     }
 
-    /// Returns true if freed blocks have waited for a checkpoint for too long. It then starts even while
-    /// clients write.
+    /// Whether pinned blocks have waited so long that a checkpoint must start even while clients write.
     pub fn is_overdue(&self, now: Time) -> bool {
         self.held_since.is_some_and(|since| now.since(since) >= RETRY_PAUSE)
     }

@@ -35,7 +35,6 @@ struct StripChecksum {
 pub(crate) struct Scrub {
     /// The next byte to read.
     at: (ChunkHandle, u32),
-    /// Steps that the present pass has taken.
     steps: u64,
     /// Chunks to read before all others, and the next byte of each.
     urgent: BTreeMap<ChunkHandle, u32>,
@@ -67,8 +66,8 @@ impl Scrub {
         self.urgent.entry(handle).or_insert(0);
     }
 
-    /// How much of the present pass is done, in thousandths, if a whole one takes this many steps. Chunks
-    /// come and go meanwhile, so this is an estimate, and never says that all is done.
+    /// Estimates the progress of a pass of `steps` steps, in thousandths. Chunks come and go meanwhile, so
+    /// the result is capped at 999.
     fn per_mille(&self, steps: u64) -> u16 {
         (self.steps * 1000 / steps.max(1)).min(999) as u16
     }
@@ -161,8 +160,8 @@ impl Scrub {
     }
 }
 
-/// About how many steps a pass takes. Each chunk can take two more than it has whole fragments: its last
-/// fragment may be short, and another step finds its end.
+/// Estimated number of steps in a pass: one for each whole fragment, and two more for each chunk, to read its
+/// short last fragment and to find its end.
 fn steps_of_pass(chunks: &Chunks, cx: &Context) -> u64 {
     cx.store.used_bytes() / PIECE_BYTES_MAX as u64 + 2 * chunks.len() as u64
 }

@@ -39,7 +39,6 @@ pub(crate) struct Trims {
     next_query: Time,
     /// Chunks with data beyond their length, and the earliest time to trim each.
     due: BTreeMap<ChunkHandle, Time>,
-    /// No round begins before this time.
     next_round: Time,
     /// The checkpoints that it takes until the blocks of the last round are free.
     checkpoints_left: u8,

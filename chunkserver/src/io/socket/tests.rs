@@ -172,9 +172,9 @@ fn cpu_time() -> Duration {
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
-/// A store in the middle of a chain: receives fragments and passes them on, with its one thread. Prints the
-/// CPU time of that thread. A connection by TLS may cost at most one CPU-second per GiB on both sides together,
-/// which is what this thread has in addition to one that does the same without TLS.
+/// Measures the CPU time of a store in the middle of a chain, with and without TLS. Its thread decrypts and
+/// encrypts each byte once, so the difference is the cost of one TLS connection on both sides: at most one
+/// CPU-second per GiB.
 #[test]
 #[ignore = "measures speed: run it alone, in a release build"]
 fn a_store_that_passes_data_on_by_tls_uses_little_cpu_time() {

@@ -34,7 +34,6 @@ pub(super) struct Followers {
     slowest: Option<StragglerWait>,
     /// The last replica that alone delayed writes, and since when.
     pub last_slowest: Option<(StoreId, Time)>,
-    /// When a slow replica was last reported to the masters.
     pub slow_reported: Time,
 }
 

@@ -130,8 +130,8 @@ impl Primary {
         cx: &mut Context,
     ) {
         let (ClientChunk::Fork { to, .. }, ours) = (&request.msg, chunk.config()) else { unreachable!() };
-        // Accept only the epoch for which the masters have named the fork. In that epoch, all replicas that
-        // have created it used the same data.
+        // Accept only the epoch in which the masters assigned the fork's handle. Within one epoch, all
+        // replicas create the fork from the same data.
         let fits = request.epoch == ours.epoch
             && to.invalid().is_none()
             && to.handle != ours.handle
@@ -164,8 +164,8 @@ impl Primary {
         let forking = self.pauses.forking.take().expect("a fork is in progress");
         let to = forking.handle().expect("the client has named the fork");
         if failure.is_some() && !Mutant::CloneTwice.on() {
-            // Delete the fork here, so that a repeated request is refused. Otherwise replicas that have not
-            // created it yet could do so with newer data. This precedes the waiting requests.
+            // Delete the local fork, so that a retry is refused. Otherwise the replicas that lack the fork
+            // could create it from newer data. The removal runs before the waiting requests resume.
             cx.defer(Task::Remove(ReplicaRemoval { handle: to, epoch: Epoch::DELETED, discard: true }));
         }
         let forked = ClientChunkReply::Forked { length: chunk.state.length as u64 };

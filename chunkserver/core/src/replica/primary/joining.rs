@@ -107,9 +107,9 @@ impl Primary {
         let CopyRequest { id: request, since, from } = request;
         let CopyRequestId { peer: to, copy, nonce } = request;
         let (extents, committed, length) = (&chunk.state.extents, chunk.state.last, chunk.state.length);
-        // Send nothing beyond the committed length. This replica may be built on an old copy with records
-        // that its restarted source did not know to be committed. These are in the uncommitted tail, too, and
-        // are sent with it.
+        // Send nothing beyond the committed length. Extents can exist there if this replica was built on an
+        // old copy, and its restarted source did not know that these writes were committed. The same writes
+        // are in the uncommitted tail, which is sent later.
         let changed =
             extents.next_changed_range(from, since, PIECE_BYTES_MAX as u32).filter(|(at, _)| *at < length);
         let Some((at, end)) = changed.map(|(at, end)| (at, end.min(length))) else {

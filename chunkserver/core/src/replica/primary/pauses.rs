@@ -17,10 +17,8 @@ use crate::context::ReplyTo;
 /// The operations in progress that pause writes.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Pauses {
-    /// Clients that wait for the chunk to be sealed.
     pub sealing: Vec<ReplyTo>,
     pub forking: Option<Box<Forking>>,
-    /// A replica is about to join.
     pub joining: Option<Joining>,
     /// The masters were asked to switch to strips that contain this many bytes.
     pub switching: Option<u32>,

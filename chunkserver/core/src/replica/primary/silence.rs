@@ -80,10 +80,9 @@ impl Primary {
         cx.timer_in(RETRY_MS, Timer::AckTimeout(handle));
     }
 
-    /// Some replicas have not acknowledged a write. The others have nothing to acknowledge, so the primary
-    /// cannot tell whether they are reachable. If its own messages are lost, it would report only the late
-    /// replicas, and the masters would remove healthy ones. So it sends the last write to the others again,
-    /// which they acknowledge again. Returns those that have not done so for too long.
+    /// Resends the last write to the replicas that are not late, and returns those that fail to acknowledge
+    /// it again in time. Without this probe, a primary whose own messages are lost would report only the late
+    /// replicas, and the masters would remove them although they are healthy.
     fn probe_other_replicas(&mut self, chunk: &Chunk, late: &[StoreId], cx: &mut Context) -> Vec<StoreId> {
         let mut silent = vec![];
         for member in chunk.others(cx.id).filter(|member| !late.contains(member)) {

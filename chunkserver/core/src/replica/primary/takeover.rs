@@ -17,8 +17,8 @@ use common::wire::chunk_chunk::{LogPoint, Peer};
 use common::{Code, Epoch, Mutant, Serial, Span, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// While commits wait for a removed replica, the primary asks the masters this often whether they still must,
-/// in milliseconds.
+/// Interval at which the primary asks the masters whether commits must still wait for a removed replica, in
+/// milliseconds.
 const FENCE_CHECK_MS: u64 = 100;
 
 /// The uncommitted records of a replica, as it has reported them. `last` is its last record, committed or
@@ -43,8 +43,8 @@ impl TailReport {
         self.tail.get(at as usize).copied()
     }
 
-    /// The last sequence number up to which both replicas have the same records. Those that either of them
-    /// knows to be committed are the same on both, since a commit needs all replicas of the epoch.
+    /// The last sequence number up to which both replicas have the same records. Committed records need no
+    /// comparison, since a commit needs all replicas of the epoch.
     fn common_prefix(&self, other: &TailReport) -> Serial {
         let sure = self.committed.max(other.committed);
         let end = self.last.1.min(other.last.1);
@@ -178,8 +178,8 @@ impl Primary {
             return;
         }
         if self.pauses.joining.is_some_and(|joining| joining.is_requested) && !Mutant::GoOnAfterAsked.on() {
-            // The joining replica has the records of this store, so they must not change until the masters
-            // have answered. The takeover requests this report again.
+            // The joining replica has copied this store's records, so a takeover must not change them before
+            // the masters have answered the join. The takeover requests the report again.
             return;
         }
         if let TakeoverPhase::Collecting { reports, .. } = &mut self.phase {

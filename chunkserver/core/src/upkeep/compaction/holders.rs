@@ -144,7 +144,6 @@ impl LiveRun {
 /// The chunks that had data in the victims when the scan saw them.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Holders {
-    /// The last chunk that the scan has seen.
     scanned: Option<ChunkHandle>,
     runs: BTreeSet<(BlockRun, ChunkHandle)>,
 }

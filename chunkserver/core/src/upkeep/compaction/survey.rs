@@ -14,11 +14,12 @@ const BLOCK: u64 = BLOCK_BYTES as u64;
 const MOVED_BLOCKS_MAX: u64 = BYTES_MAX / BLOCK;
 /// A window is no victim if it has more than this many blocks of data for each block in holes.
 const COST_MAX: u64 = 15;
-/// A segment is a victim if at most this part of it (a quarter) is in use.
+/// A segment can be a victim if at most a quarter of it is in use.
 const SPARSE_SEGMENT_DIVISOR: u64 = 4;
-/// A round takes at most this part (one half) of the long runs, and of all free space. Clients keep the rest.
+/// A round uses at most half of the long runs, and half of all free space. Clients keep the rest.
 const FREE_SPACE_DIVISOR: u64 = 2;
-/// A store with fewer blocks than this in long runs may use small holes, for this many blocks in a round.
+/// With fewer blocks than this in long runs, a round may fill small holes. Such a round moves at most this
+/// many blocks.
 const LOW_SPACE_BLOCKS: u64 = 4 * WINDOW_BLOCKS as u64;
 /// Number of the best victims that a survey remembers.
 const CANDIDATES_MAX: usize = 1024;
@@ -41,7 +42,6 @@ struct Candidate {
     cost: u64,
     first: Window,
     last: Window,
-    /// Blocks in use, and blocks in holes.
     live: u64,
     holes: u64,
 }
@@ -74,7 +74,6 @@ pub(super) struct Plan {
     pub victims: BTreeSet<Window>,
     /// Free runs outside the victims, in the order in which they are to be filled.
     pub destinations: VecDeque<Blocks>,
-    /// Number of blocks in use in the victims.
     pub live: u64,
 }
 
@@ -116,7 +115,7 @@ impl Survey {
         while seen < STEP_ITEMS && self.next_segment < alloc.segments() {
             let segment = self.next_segment;
             self.next_segment += 1;
-            // Data that goes into an empty segment keeps that one from giving its space back.
+            // Do not use an empty segment as a destination, or it could not be released.
             let is_spared = matches!(self.goal, Goal::EmptySegments(_)) && alloc.is_empty(segment);
             if alloc.is_present(segment) && !is_spared {
                 seen += self.examine(alloc.data_of(segment), alloc);

@@ -194,7 +194,7 @@ async fn a_frame_that_its_sender_may_not_send_is_refused_before_its_content_arri
     }
 }
 
-/// After other errors, anybody who can disturb the network could read the data.
+/// A fallback to plaintext after other errors would expose the data to anybody who can disturb the network.
 #[tokio::test]
 async fn in_a_permissive_cluster_a_store_is_called_without_tls_only_if_it_has_no_certificate() {
     let own = credentials(&file(&Authority::new(), CLUSTER, server(2)));
@@ -347,7 +347,7 @@ impl Handler for OtherStore {
     }
 }
 
-/// Its former machine may have vanished from the network, which TCP notices late.
+/// The store's former machine may have vanished from the network, which TCP notices late.
 #[tokio::test]
 async fn messages_go_to_the_new_address_of_a_store_at_once() {
     let authority = Authority::new();
