@@ -240,7 +240,7 @@ impl ChunkIo {
         Ok(conn.answer(answer, limit).await?.0)
     }
 
-    /// Whether deleted files will make space on full disks, for writers that wait for it.
+    /// Whether the masters expect to free space on full disks by purging deleted files.
     pub async fn frees_space(&self) -> bool {
         self.masters.ask(MasterRequest::SpaceExpected).await.is_ok()
     }

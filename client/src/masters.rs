@@ -61,7 +61,7 @@ pub(crate) struct Masters {
     requests: Requests,
     certificate: Arc<Certificate>,
     capabilities: Capabilities,
-    /// For the deadlines of changes.
+    /// Converts the deadlines of mutations to the leader's time.
     leader_clock: LeaderClock,
     /// The id under which this client has delegations of directories, if it has any.
     holder: Mutex<Option<ClientId>>,

@@ -217,7 +217,7 @@ impl Bucket {
     /// The object keeps its modification time and its tag, but gets another version.
     pub async fn set_attribute(&self, object: &Object, name: &[u8], value: Option<&[u8]>) -> Result<()> {
         match self.client.set_xattr(inode_path(object.info.version.file), name, value, None).await {
-            // Another client has removed the attribute or object, which may as well have happened later.
+            // Another client has removed the attribute or object. Treat this change as having come first.
             Err(error) if matches!(error.code(), Some(Code::NoSuchAttribute | Code::NoSuchFileId)) => Ok(()),
             done => done,
         }
@@ -265,7 +265,7 @@ impl Bucket {
         DeleteObjects { bucket: self.at.clone(), deletions, trash: self.trash }
     }
 
-    /// Sends deletions in the background, by the rights of this client alone.
+    /// Sends deletions in the background, with this client's rights instead of an S3 key's.
     fn delete_later(&self, deletions: Vec<Deletion>) {
         let (client, mut request) = (self.client.clone(), self.delete_request(deletions));
         request.bucket.s3_key = None;
@@ -313,13 +313,12 @@ pub fn check_new_key(key: &[u8]) -> Result<()> {
     Ok(())
 }
 
-/// Whether this is one of the characters that the name of a file can have in a key, but XML cannot express.
+/// Whether a character is valid in a file name, but cannot be expressed in XML.
 #[doc(hidden)]
 pub fn is_outside_xml(c: char) -> bool {
     matches!(c, '\u{fffe}' | '\u{ffff}')
 }
 
-/// The key or name that a deletion is about.
 fn name_in(deletion: &Deletion) -> &[u8] {
     match deletion {
         Deletion::Key { key: name, .. } | Deletion::Upload(name) | Deletion::EmptyDirectory(name) => name,

@@ -13,9 +13,9 @@ pub struct CachedStat {
     pub attr: Attr,
     /// For a file: its last chunk, if that is open or the only one.
     pub(crate) chunk: Option<ChunkInfo>,
-    /// The length that the primary of an open last chunk has reported since then.
+    /// The length that the primary of an open last chunk has reported since the lookup.
     pub(crate) reported_length: Option<ReportedLength>,
-    /// The log time at which the masters have read this for a mount with a cache; else 0.
+    /// The log time at which the masters read the attributes; 0 unless the client has a name cache.
     pub(crate) read_ns: u64,
 }
 
@@ -107,7 +107,7 @@ pub struct ExactStat {
     /// Modification and change time as the masters know them, in nanoseconds since 1970. `attr` can contain
     /// the time of a later write by this client.
     pub reported_times: (i64, i64),
-    /// The log time at which the masters have read this for a mount with a cache; else 0.
+    /// The log time at which the masters read the attributes; 0 unless the client has a name cache.
     pub read_ns: u64,
     pub(crate) layout: Option<Layout>,
 }

@@ -40,7 +40,7 @@ use rights::KernelPermissions;
 pub use rights::Rights;
 use std::ops::Range;
 
-/// A length from a cache of the mount is at most this old.
+/// Maximum age of a file length that the mount has cached.
 pub const RECENT: Span = Span::from_ms(550);
 
 /// When a length was measured, relative to the time at which the mount began its request.
@@ -84,7 +84,7 @@ pub enum WritePath {
 /// Pages to invalidate before the reply to a direct write. Call `FileView::dropped` afterwards.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StalePages {
-    /// Begins at the old end of the file.
+    /// The stale bytes, from the old end of the file to the end of the write.
     pub range: Range<u64>,
     mark: u64,
 }
@@ -109,14 +109,14 @@ enum CachedAttrs {
     Ambiguous,
 }
 
-/// The owner of one file's length and version on a mount. It lives as long as the kernel knows the file.
+/// Tracks the length and version of one file on a mount, for as long as the kernel knows the file.
 #[derive(Debug)]
 pub struct FileView {
     /// The latest known length, true at some time within `measured`. Reads must find that many bytes.
     length: u64,
     measured: Range<Time>,
     /// The length in replies to the kernel, at most `length`. While the file is open, only a `KernelRefresh`
-    /// or a write raises it, so that no cached page before it has zeros in place of data.
+    /// or a write raises this length: otherwise the zero padding of the cached last page would pass for data.
     visible_length: u64,
     /// The kernel has at least this length, whichever answers it has ignored. At most `visible_length`.
     kernel_length_min: u64,

@@ -4,8 +4,8 @@
 /// Number of recent reads whose times are remembered.
 const SAMPLES: usize = 128;
 const RECOMPUTE_EVERY: usize = 16;
-/// Bounds of the delay in microseconds. Below, hedging would cost more than it gains. Above, a program would
-/// notice a server that hangs.
+/// Bounds of the hedge delay. A shorter delay would cost more than it gains; with a longer delay, programs
+/// would notice a server that hangs.
 const DELAY_US_MIN: u64 = 5_000;
 const DELAY_US_MAX: u64 = 100_000;
 const INITIAL_DELAY_US: u64 = 50_000;

@@ -1,6 +1,6 @@
-//! Decides how many writes or reads of a stream are in flight: enough to use a fast path, and fewer if each
-//! takes long. Then they would only wait in queues, and delay all other traffic on the path. (Delay as the
-//! sign of a full path: Brakmo and Peterson, "TCP Vegas", IEEE JSAC 1995.)
+//! Adapts the number of a stream's reads or writes in flight: enough to fill a fast path, but fewer when
+//! latency rises, since further requests would only queue and delay other traffic. (Brakmo and Peterson, "TCP
+//! Vegas", IEEE JSAC 1995.)
 
 #[derive(Clone, Debug)]
 pub struct InFlightLimit {

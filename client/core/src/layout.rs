@@ -4,7 +4,7 @@ use common::Serial;
 use common::wire::client_master::ChunkInfo;
 use std::ops::Deref;
 
-/// The chunks of a file, as the masters described them. The length of the last one may come from its primary.
+/// The chunks of a file, as the masters described them. The last chunk's length may come from its primary.
 #[derive(Clone, Debug, Default)]
 pub struct Layout {
     chunks: Vec<ChunkInfo>,
@@ -58,7 +58,7 @@ impl Layout {
         }
     }
 
-    /// Replaces the configuration of a chunk. Returns whether the file has it.
+    /// Replaces the configuration of a chunk. Returns whether the file has that chunk.
     pub fn set_config(&mut self, config: common::wire::ChunkConfig) -> bool {
         let known = self.chunks.iter_mut().find(|c| c.config.handle == config.handle);
         known.map(|chunk| chunk.config = config).is_some()

@@ -26,7 +26,7 @@ const LEASE: Span = Span::from_ms(CACHE_MS);
 const LINK_COUNT_TTL: Span = Span::from_ms(1000);
 /// The lease is extended for this long after a program has used a name or an attribute.
 const IDLE_AFTER: Span = Span::from_ms(1000);
-/// Maximum number of directories that a new lease takes over from an earlier one.
+/// Maximum number of directories that a new lease takes over from the previous lease.
 const CARRIED_OVER_MAX: usize = 4096;
 /// Maximum number of cached directories, until the masters report their own limit.
 const DIRECTORIES_MAX: usize = 8192;
@@ -477,7 +477,7 @@ impl Names {
     /// whether the new name must be invalidated, because the masters would not report changes to it.
     pub fn on_renamed(&mut self, now: Time, from: &NameIn, to: &NameIn) -> bool {
         let Some(until) = self.kernel_entries.until(now, from) else { return false };
-        // If two names were exchanged, this is called for each.
+        // An exchange calls this function once for each name, so keep the later expiry.
         let until = until.max(self.kernel_entries.until(now, to).unwrap_or(until));
         self.kernel_entries.add_name(now, to.clone(), until);
         self.tables.look_up(now, self.attempt, to.0, &to.1) == NameLookup::Unknown

@@ -1,8 +1,8 @@
-//! Which small files a mount reads before programs open them. A program that reads two small files of a directory will
-//! mostly read the others, too: in the order of their names, like `grep -r`, or in that of their inodes, like `cp -r`.
+//! Predicts which small files a mount should prefetch. A program that reads two small files of a directory
+//! usually reads the rest, too: in name order, like `grep -r`, or in inode order, like `cp -r`.
 //!
-//! Reads ahead cost credit, which they earn back twice when they are used. So a program that reads files at random
-//! causes only one useless read for eight of its own.
+//! Each prefetch costs credit, and a hit earns twice that cost. So random access wastes only one prefetch per
+//! eight opened files.
 
 use common::FileId;
 use std::collections::VecDeque;
@@ -20,9 +20,7 @@ const CREDIT_MIN: u32 = 4 * PREFETCH_COST;
 #[derive(Debug)]
 struct Directory {
     id: FileId,
-    /// The file that was opened last.
     last: FileId,
-    /// The files that will probably be opened next.
     next: VecDeque<FileId>,
     /// How many files were prefetched, and are not opened yet.
     ahead: usize,

@@ -1,7 +1,7 @@
 //! Decides which replica is asked first for a range of a chunk.
 //!
-//! All clients prefer the same one. So data that is read again is in that store's memory, and the stores do not
-//! cache it three times. A replica that falls behind is passed over, since others may be using its link or disk.
+//! All clients prefer the same replica for a range, so that only one store caches the data. A lagging replica
+//! is skipped, since other clients may be loading its link or disk.
 
 use common::{ChunkHandle, StoreId};
 

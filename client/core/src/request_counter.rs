@@ -1,4 +1,4 @@
-//! Numbers the requests of a client, and tracks the lowest one without an answer.
+//! Numbers the requests of a client, and tracks the lowest unanswered number.
 
 use common::{ClientId, RequestId};
 use std::collections::BTreeSet;
@@ -15,7 +15,7 @@ pub struct RequestCounter {
 pub struct Ticket {
     /// Number of the request, the same in all attempts.
     pub request: RequestId,
-    /// The lowest unanswered request. The server may forget the answers to all before it.
+    /// The server may forget its answers to all requests with lower numbers.
     pub lowest: u64,
 }
 
@@ -47,9 +47,9 @@ impl RequestCounter {
         }
     }
 
-    /// Changes the client's id after the server has forgotten the old one. As long as `Attempts::begin`
-    /// allows it, the client sends the refused request again under the new id: a server that had carried it
-    /// out would still remember the client. If the id has already changed, nothing happens.
+    /// Replaces a client id that the server has forgotten, unless it was replaced already. Resending the
+    /// refused request under the new id is safe while `Attempts::begin` allows it: had the server applied the
+    /// request, it would still remember the client.
     pub fn change_client_id(&mut self, forgotten: ClientId, new: ClientId) {
         if self.client == forgotten {
             *self = RequestCounter::new(new);

@@ -22,7 +22,6 @@ pub enum RetryAction {
 #[derive(Clone, Copy, Debug)]
 pub struct Attempts {
     dedup_window: Span,
-    /// When the first attempt was sent.
     since: Option<Time>,
 }
 

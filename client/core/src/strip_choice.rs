@@ -1,7 +1,7 @@
 //! Decides which store of a coded chunk is asked first for a range.
 //!
-//! Each of them answers every read, so a wrong choice costs only a second transfer. A read that crosses the border of two
-//! strips is not split: the chunk may have replicas again by now, and then the read must be atomic.
+//! Any store can serve any range, so a wrong choice costs only a second transfer. A read across two strips is
+//! not split: the chunk may have replicas again by now, and then the read must be atomic.
 
 use crate::replica_choice::round_robin;
 use common::StoreId;
@@ -14,8 +14,8 @@ pub const HEDGE_MIN: Duration = Duration::from_millis(50);
 
 /// The stores of a coded chunk in the order in which they are asked; `None` if the chunk has replicas.
 ///
-/// The store with the middle of the range comes first, whatever its rack and load. The others have to fetch or decode the
-/// data, and take turns in that. Stores that are silent come last.
+/// The store that holds the middle of the range comes first, whatever its rack and load. The other stores,
+/// which must fetch or decode the data, follow in round-robin order. Unresponsive stores come last.
 pub fn order(
     config: &ChunkConfig,
     offset: u64,

@@ -1,6 +1,6 @@
-//! Decides how long a client waits for an answer before it tries another way: longer if answers take long. If
-//! it gave up on requests that are only slow, it would repeat them and make a busy link busier. (Jacobson,
-//! "Congestion avoidance and control", SIGCOMM 1988; RFC 6298.)
+//! An adaptive request timeout, which grows with the measured latency. Retrying requests that are merely slow
+//! would add load to a congested link. (Jacobson, "Congestion avoidance and control", SIGCOMM 1988; RFC
+//! 6298.)
 
 const DOUBLINGS_MAX: u32 = 3;
 
@@ -8,7 +8,7 @@ const DOUBLINGS_MAX: u32 = 3;
 #[derive(Clone, Copy, Debug)]
 pub struct Timeout {
     min_ms: u64,
-    /// Average time of answers, and average deviation from it. Both are 0 as long as nothing is known.
+    /// Moving averages of the latency and of its deviation. Both are 0 before the first answer.
     smoothed: u64,
     deviation: u64,
     /// How often the timeout is doubled, because requests got no answer in time.
@@ -31,8 +31,8 @@ impl Timeout {
         self.smoothed = (7 * self.smoothed + ms) / 8;
     }
 
-    /// Records that a request got no answer in time. `then` is a copy of the timeout from when the request
-    /// was sent. So requests that were in flight together double it only once.
+    /// Doubles the timeout after an unanswered request. `then` is the timeout with which that request was
+    /// sent, so that concurrent requests cause only one doubling.
     pub fn record_timeout(&mut self, then: Timeout) {
         self.doublings = self.doublings.max((then.doublings + 1).min(DOUBLINGS_MAX));
     }

@@ -57,7 +57,7 @@ pub enum Found {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AfterFailure {
     SendAgain,
-    /// The file is lost, although its program has seen no error, and all later changes with it.
+    /// The file and all later changes are lost, although the program has seen no error.
     Lost,
     /// No consequence: the file was removed before its creation reached the masters.
     Nothing,
@@ -137,14 +137,14 @@ impl WriteBehind {
         self.tables.directories_below(directories)
     }
 
-    /// A request for the delegation of a directory was refused, or got no answer. If the masters have delegated the
-    /// directory all the same, they recall it when another client needs it.
+    /// Ends a delegation request that was refused or got no answer. If the masters granted the delegation
+    /// anyway, they recall it when another client needs the directory.
     pub fn end_request(&mut self, directory: FileId) {
         self.tables.end_request(directory);
     }
 
-    /// A requested directory is delegated to this mount. `entries` are all its names. That has no effect if all
-    /// delegations were lost since the request.
+    /// Records a granted delegation, with all `entries` of the directory. Does nothing if the mount has lost
+    /// its delegations since the request.
     pub fn add_directory(&mut self, attr: Attr, policy: Policy, entries: Vec<(Vec<u8>, Attr)>, now: Time) {
         self.add_directory_under(None, attr, policy, entries, now);
     }
@@ -209,7 +209,7 @@ impl WriteBehind {
         has_lost
     }
 
-    /// How often all delegations were lost. Inodes that were reserved before must not be added afterwards.
+    /// How often all delegations were lost. Each loss invalidates the inodes that were reserved before it.
     pub fn losses(&self) -> u64 {
         self.losses
     }
@@ -253,8 +253,8 @@ impl WriteBehind {
         self.tables.node(inode).is_some_and(|node| node.attr.kind == FileKind::Directory).then_some(inode)
     }
 
-    /// Up to `limit` entries of a directory, after this name, and whether more follow: `None` if only the masters can list
-    /// them. `needs_current_attrs` also demands that no other client can have changed the attributes.
+    /// Up to `limit` entries that follow `after`, and whether there are more. `None` if only the masters can
+    /// list the entries or, with `needs_current_attrs`, if another client may have changed their attributes.
     pub fn list(
         &mut self,
         directory: FileId,
@@ -323,7 +323,7 @@ impl WriteBehind {
         self.queue.is_uncreated(inode)
     }
 
-    /// The nearest ancestor that the masters know, or the inode itself if they know it.
+    /// The inode itself if its creation has reached the masters, or else the nearest such ancestor.
     pub fn known_above(&self, inode: FileId) -> FileId {
         self.ancestors(inode).find(|at| !self.is_uncreated(*at)).unwrap_or(FileId::ROOT)
     }
@@ -372,12 +372,12 @@ impl WriteBehind {
         self.queue.has_unsent_name(file)
     }
 
-    /// Whether an inode has its name in a delegated directory, or is one.
+    /// Whether an inode is a delegated directory, or an entry of such a directory.
     pub fn knows(&self, inode: FileId) -> bool {
         self.tables.node(inode).is_some()
     }
 
-    /// Whether the name of a new file waits for bytes that are being sent.
+    /// Whether the change that names a new file waits for the file's data to be flushed.
     pub fn awaits_bytes(&self, file: FileId) -> bool {
         self.queue.awaits_bytes(file)
     }
@@ -395,7 +395,7 @@ impl WriteBehind {
         }
     }
 
-    /// Whether a new file was written to since it was last closed. Its name is not sent yet.
+    /// Whether a new file, whose name is still queued, was written to since its last `close`.
     pub fn has_open_bytes(&self, file: FileId) -> bool {
         self.queue.has_unsent_name(file) && self.queue.has_open_bytes(file)
     }
@@ -412,9 +412,9 @@ impl WriteBehind {
         may
     }
 
-    /// A program opens a file to write to it. From now on its length and time are known here only as long as its name
-    /// was not sent. If this returns `false`, the last chunk may be sealed: the caller waits until nothing is pending for the
-    /// file, and then asks the masters for its chunks.
+    /// Records that a program opens a file for writing. The local length and mtime then stay valid only while
+    /// the file's name is queued. On `false`, the last chunk may be sealed: the caller must wait for the
+    /// file's pending changes, and then fetch the chunks from the masters.
     pub fn opens_to_write(&mut self, file: FileId) -> bool {
         if self.queue.has_unsent_name(file) {
             self.queue.set_data_state(file, DataState::Open);
@@ -429,7 +429,7 @@ impl WriteBehind {
         self.queue.count_writer(file, -1);
     }
 
-    /// A program has written to a file, up to `end`.
+    /// Records a write up to offset `end`.
     pub fn written(&mut self, file: FileId, end: u64, now_ns: i64) {
         if !self.queue.has_unsent_name(file) {
             return self.tables.forget_attr(file);
@@ -445,8 +445,8 @@ impl WriteBehind {
         self.queue.written(file, end, time_ns);
     }
 
-    /// All replicas have the bytes that a new file had when `closes_later` was called. Call this once for each such call.
-    /// `length` is the present one.
+    /// Records that the flush after a `closes_later` is complete. Call this once for each such flush, with
+    /// the file's current length.
     pub fn durable(&mut self, file: FileId, length: u64) {
         self.queue.close_is_durable(file, length);
     }
@@ -463,7 +463,7 @@ impl WriteBehind {
         self.queue.sent() >= change
     }
 
-    /// How many changes the masters do not have, and the age of the oldest one.
+    /// The number of unacknowledged changes, and the age of the oldest.
     pub fn unsent(&self, now: Time) -> (usize, Span) {
         self.queue.unsent(now)
     }
@@ -479,7 +479,7 @@ impl WriteBehind {
         self.queue.next_batch(urgent, now)
     }
 
-    /// The masters have carried out the batch. Returns the files that have got their names.
+    /// Records that the masters have applied the batch. Returns the new files that the batch has named.
     pub fn answered(&mut self) -> Vec<Named> {
         let named = self.queue.answered();
         for file in named.iter().filter(|file| file.is_open) {

@@ -30,8 +30,8 @@ pub enum Security {
 }
 
 impl Client {
-    /// Requests a certificate for a new member. Returns the member, and the file with which it introduces
-    /// itself. Its private key is made here, and is in that file only.
+    /// Requests a certificate for a new member. Returns the member and its credential file, which holds the
+    /// only copy of the locally generated private key.
     pub async fn admit(&self, name: &str, role: Role) -> Result<(Principal, ClientFile)> {
         self.admit_with_key(name, role, &new_key().0).await
     }
@@ -102,7 +102,7 @@ impl Client {
         Ok(paths)
     }
 
-    /// Removes a member. When this returns, no server serves it any more.
+    /// Removes a member. When the call returns, all servers refuse that member.
     pub async fn remove_member(&self, who: Principal) -> Result<()> {
         self.ask_about_access(AccessRequest::Remove { who }).await.map(drop)
     }
@@ -114,7 +114,7 @@ impl Client {
     }
 
     /// Ends trust in all authorities but the latest. Without `anyway`, the masters refuse while a member has no
-    /// certificate of that one.
+    /// certificate from the latest authority.
     pub async fn finish_rotation(&self, anyway: bool) -> Result<()> {
         let request =
             if anyway { AccessRequest::FinishRotationAnyway } else { AccessRequest::FinishRotation };
@@ -126,7 +126,7 @@ impl Client {
         self.inner.masters.certificate().exists()
     }
 
-    /// The member as which this client uses the cluster, by its certificate.
+    /// The identity in this client's certificate.
     pub fn principal(&self) -> Option<Principal> {
         self.inner.masters.certificate().principal()
     }
@@ -205,11 +205,11 @@ impl Client {
         Ok(addresses(status))
     }
 
-    /// Gets a certificate of the latest authority at once, for an administrator who is about to end the use of all
-    /// others. Normally the client waits until all stores accept it.
+    /// Switches to a certificate of the latest authority at once, without the usual wait for all stores to
+    /// trust that authority. For an administrator who is about to finish a rotation.
     ///
     /// # Errors
-    /// The file cannot be written, or the masters do not answer.
+    /// The credential file cannot be written, or the masters do not answer.
     #[doc(hidden)]
     pub async fn renew_now(&self) -> std::result::Result<(), String> {
         self.inner.masters.certificate().renew_now(&self.inner.masters).await
@@ -222,7 +222,7 @@ impl Client {
     }
 }
 
-/// The addresses of all masters. The leader is first, since a join token has only one, which must be up.
+/// The addresses of all masters, the leader's first: a join token holds one address, which must be live.
 fn addresses(mut status: Status) -> Vec<String> {
     status.masters.sort_by_key(|(id, ..)| Some(*id) != status.leader);
     status.masters.into_iter().map(|(_, addr, _)| addr).collect()

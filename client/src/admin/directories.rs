@@ -39,8 +39,8 @@ impl Client {
         Ok(all)
     }
 
-    /// What takes the space of the cluster, and of each directory with a quota, in the order of their paths. A client that is
-    /// limited to a directory gets only the quotas within it.
+    /// The space accounts of the cluster and of each directory with a quota, in path order. A client that is
+    /// limited to a directory gets only the quotas within that directory.
     pub async fn accounts(&self) -> Result<AccountsPage> {
         let mut all = AccountsPage::default();
         loop {
@@ -74,7 +74,7 @@ impl Client {
         unpack!(self.mutate(Mutation::SetPolicy { path: path.into(), policy }).await?, Policy, "set policy")
     }
 
-    /// Sets whether the files below a directory are coded. With `None`, it inherits that.
+    /// Sets the erasure policy for the files below a directory. `None` inherits the parent's policy.
     ///
     /// # Errors
     /// The cluster has too few servers or racks for the code, or a master is of an earlier version.
@@ -86,7 +86,7 @@ impl Client {
         }
     }
 
-    /// The erasure policy of a path, and what is coded in the whole cluster or waits for that.
+    /// The erasure policy of a path, and the cluster's totals of coded and waiting chunks.
     ///
     /// # Errors
     /// This client is no administrator. `Code::UnknownVersion`: the leading master is of an earlier build.
@@ -115,7 +115,7 @@ impl Client {
         self.inner.masters.all_pages(request, page).await
     }
 
-    /// Deletes a snapshot, and the data that only this one needed.
+    /// Deletes a snapshot, and the data that nothing else refers to.
     pub async fn delete_snapshot(&self, path: &[u8], name: &[u8]) -> Result<()> {
         let mutation = Mutation::DeleteSnapshot { path: path.into(), name: name.into() };
         self.mutate(mutation).await.map(drop)

@@ -25,8 +25,8 @@ impl Client {
         self.mutate(Mutation::AcceptSize { voters: is_accepted.then_some(voters as u32) }).await.map(drop)
     }
 
-    /// The problems of the cluster, each with what to do about it. If the masters have no leader, that is the
-    /// only problem: no other one is known then.
+    /// The problems of the cluster, each with a remedy. If the masters have no leader, the report contains
+    /// only that problem.
     ///
     /// # Errors
     /// The masters refuse this client, or are of an earlier version.

@@ -9,7 +9,7 @@ use common::wire::slow::SlowRequest;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// Time limit for adding a master. It may have to receive a Raft snapshot with a hundred million files.
+/// Time limit for adding a master, which may have to receive a Raft snapshot with a hundred million files.
 const ADD_MASTER_TIMEOUT: Duration = Duration::from_secs(700);
 
 impl Client {

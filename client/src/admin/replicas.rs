@@ -10,7 +10,7 @@ use common::wire::client_master::{ChunkReport, Health, MasterReply, MasterReques
 use common::{ChunkHandle, Code, StoreId};
 
 impl Client {
-    /// Under-replicated chunks, those with the fewest live replicas first, and their total number.
+    /// Under-replicated chunks, ordered by ascending number of live replicas, and their total number.
     pub async fn repairs(&self) -> Result<(Vec<RepairItem>, u64)> {
         match self.ask(MasterRequest::Repairs).await? {
             MasterReply::Repairs { items, count } => Ok((items, count)),

@@ -9,7 +9,6 @@ use common::wire::access::{AccessReply, AccessRequest};
 use common::wire::client_master::{MasterReply, MasterRequest};
 use common::wire::s3_keys::{NewS3Key, S3KeyItem};
 
-/// The error message for masters that support neither S3 keys nor gateways.
 pub(super) const NO_S3_KEYS: &str = "the masters do not know S3 keys and gateways yet: upgrade them";
 
 impl Client {

@@ -30,7 +30,7 @@ impl Client {
         self.inner.masters.all_pages(request, page).await
     }
 
-    /// Removes a store that will never return from the list of stores. No chunk may name it.
+    /// Removes a store that will never return from the list of stores. The store must hold no replica.
     pub async fn forget_store(&self, store: StoreId) -> Result<()> {
         if !self.status().await?.has(Feature::StoreDetails) {
             let about = "not all masters know how to forget a store: upgrade them first";
@@ -91,7 +91,7 @@ impl Client {
         reply.map_or(Ok(vec![]), |reply| unpack!(reply, Scrubs, "scrubs"))
     }
 
-    /// Whether deleted files will make space on full disks, for writers that wait for it.
+    /// Whether the masters expect to free space on full disks by purging deleted files.
     #[doc(hidden)]
     pub async fn frees_space(&self) -> bool {
         self.inner.io.frees_space().await

@@ -27,8 +27,9 @@ impl Client {
         }
     }
 
-    /// Gives all files below a directory the replication and the label that a new file in their place would get. Their data
-    /// moves in the background. Returns the number of their names. If this is interrupted, call it again.
+    /// Applies the current replication and label policy to all existing files below a directory. The data
+    /// moves in the background. Returns the number of file names visited. An interrupted call can be
+    /// repeated.
     pub async fn apply_policy_to_existing(&self, path: &[u8]) -> Result<u64> {
         self.wait_for_tiers().await?;
         let (mut directories, mut names) = (vec![(self.lookup(path).await?.file, vec![])], 0);

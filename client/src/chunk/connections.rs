@@ -33,7 +33,7 @@ const URGENT_RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 /// If a store cannot be reached, the masters are asked for its address this often.
 const LOOK_UP_EVERY: Duration = Duration::from_secs(1);
 
-/// Number of chains whose progress is kept. Beyond it, those without a waiting request are forgotten.
+/// With this many tracked chains, the chains without a pending request are evicted.
 const CHAINS_KEPT: usize = 256;
 
 type Slot = Arc<tokio::sync::Mutex<Option<Conn>>>;
@@ -140,7 +140,7 @@ impl Conns {
         suspects.get(&store).is_some_and(|since| since.elapsed() < SUSPECTED_FOR)
     }
 
-    /// The progress of fragments along a chain of stores. As long as some arrive, the chain is only slow.
+    /// The progress of fragments along a chain of stores, which tells a slow chain from a broken chain.
     pub fn chain(&self, chain: &[StoreId]) -> Progress {
         let mut chains = self.chains.lock().expect("never poisoned");
         if let Some(progress) = chains.get(chain) {
@@ -152,7 +152,8 @@ impl Conns {
         chains.entry(chain.to_vec()).or_default().clone()
     }
 
-    /// Looks at the connection to a store, unless there is none, or a request is about to use or replace it.
+    /// Calls `look` with the connection to a store. `None` if the connection is missing, or its slot is
+    /// locked.
     fn peek<T>(&self, store: StoreId, class: Class, look: impl FnOnce(&Conn) -> T) -> Option<T> {
         let slot = self.slots.lock().expect("never poisoned").get(&(store, class)).cloned()?;
         slot.try_lock().ok()?.as_ref().map(look)
@@ -186,7 +187,7 @@ impl Conns {
         is_due
     }
 
-    /// The connection to a store. It is created if there is none.
+    /// Returns the connection to a store, and connects if necessary.
     pub async fn get(&self, cluster: ClusterId, store: StoreId, class: Class) -> Result<Conn, NetError> {
         let slot = self.slots.lock().expect("never poisoned").entry((store, class)).or_default().clone();
         let mut conn = slot.lock().await;

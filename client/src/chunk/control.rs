@@ -18,8 +18,8 @@ use std::time::{Duration, Instant};
 pub(super) const STAT_TIMEOUT: Duration = Duration::from_millis(1000);
 /// Number of primaries that are notified of a truncation concurrently.
 const CONCURRENT_NOTIFICATIONS: usize = 32;
-/// After this time, a primary that cannot be reached knows of the truncation: it has renewed its lease and
-/// learned of it from the masters, or has lost its lease.
+/// After this time, even an unreachable primary respects a truncation: either the masters have informed the
+/// primary when they renewed its lease, or the lease has expired.
 pub(crate) const TRUNCATION_KNOWN_AFTER: Duration = Duration::from_millis(CUT_KNOWN_MS);
 /// Covers two waits of the primary: for all writes to the chunk to commit, and then for the other replicas.
 const FORK_TIMEOUT: Duration = Duration::from_millis(2 * APPLY_TIMEOUT_MS + 500);

@@ -31,7 +31,7 @@ use tokio::sync::oneshot;
 
 /// Maximum number of cached disk locations; the oldest is evicted first. Each takes at most 6 KiB.
 const LOCATED_RANGES_MAX: usize = 4096;
-/// Number of open segments of a store. Beyond it, all are closed, and opened again when they are read.
+/// Maximum number of open segment files per store. On overflow, all are closed, and reopened on demand.
 const SEGMENTS_MAX: usize = 1024;
 /// Maximum size of `LocalStores::locate_states`, which is cleared on overflow.
 const LOCATE_STATES_MAX: usize = 8192;
@@ -84,7 +84,7 @@ pub(crate) struct LocalStore {
     /// Authorises requests for file descriptors, in a cluster with certificates.
     ticket: Option<FileTicket>,
     validity_table: File,
-    /// Connection to the store's process, which closes it when it ends. No data ever arrives.
+    /// A connection that carries no data. Its EOF shows that the store's process has ended.
     liveness_socket: UnixStream,
     segments: RwLock<HashMap<u32, Arc<File>>>,
     /// Dropping this sender ends the task that watches the store's process.
@@ -97,7 +97,7 @@ struct LocatedRanges {
     oldest: VecDeque<(ChunkHandle, u32)>,
 }
 
-/// Where a range of a chunk is on disk. It is valid as long as the validity table says so.
+/// The disk location of a range of a chunk, valid while the store's validity table shows the same token.
 pub(crate) struct LocatedRange {
     pub store: Arc<LocalStore>,
     pub handle: ChunkHandle,
@@ -215,7 +215,7 @@ impl LocalStore {
         matches!((&self.liveness_socket).read(&mut [0]), Err(e) if e.kind() == io::ErrorKind::WouldBlock)
     }
 
-    /// The file of a segment. If it is not open yet, the store is asked for it, which may take time.
+    /// The file of a segment. The first call requests the descriptor from the store, which may block.
     fn segment(&self, number: u32, uncached: Uncached) -> Result<Arc<File>, DirectReadError> {
         if let Some(file) = self.segments.read().expect("never poisoned").get(&number) {
             return Ok(file.clone());
@@ -378,7 +378,7 @@ impl LocalStores {
             _ => {}
         }
         drop(locate_states);
-        // The range that the store located last ends before this read.
+        // If a cached range begins at `begin`, that range ends too early, so start nearer to the read.
         let known = self.located.read().expect("never poisoned").by_start.contains_key(&(handle, begin));
         Some(if known { from - from % LARGE_BYTES as u32 } else { begin })
     }
@@ -452,8 +452,8 @@ impl LocalStores {
         order.iter().find_map(|store| self.store(cluster, *store, None))
     }
 
-    /// The first of these stores that seems to be on this host. In a cluster with certificates, the client must
-    /// get a ticket from it before `store` can connect.
+    /// The first of these stores that seems to be on this host. In a cluster with certificates, the client
+    /// needs a ticket from that store before connecting.
     pub fn first_listening(&self, cluster: ClusterId, order: &[StoreId]) -> Option<StoreId> {
         let listens = |store: &&StoreId| {
             if self.are_all_remote(&[**store]) {

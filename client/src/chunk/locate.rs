@@ -67,7 +67,7 @@ impl ChunkIo {
         self.config.reads_here && !self.masters.capabilities().are_needed()
     }
 
-    /// The order for direct reads on this host. It stays the same within a range that a store locates.
+    /// The order of stores for direct reads, which is constant within each `LOCATED_BYTES_MAX` of a chunk.
     pub(super) fn local_order(&self, config: &ChunkConfig, offset: u64, tries: usize) -> Vec<StoreId> {
         let order = round_robin(config.handle, &config.members, offset, LOCATED_BYTES_MAX.into(), tries);
         self.own_rack_first(order)

@@ -23,9 +23,8 @@ use std::time::{Duration, Instant};
 /// Time limits for one attempt of a read: without any progress, and in all.
 const READ_TIMEOUTS: Patience =
     Patience { quiet: Duration::from_millis(1000), most: Duration::from_secs(10) };
-/// A read of more than this many bytes can take long on a shared link. As long as data arrives from the first
-/// replica, the client asks no other one before `SLOW_READ` has passed, since that would only make the links
-/// busier.
+/// A larger read can be slow on a shared link, where hedging would only add load. So while its data keeps
+/// arriving, such a read is hedged only after `SLOW_READ`.
 const LARGE_READ_BYTES: u32 = INLINE_BYTES_MAX as u32;
 /// How long a large read that makes progress goes without a hedged request.
 const SLOW_READ: Duration = Duration::from_millis(1000);
@@ -41,7 +40,7 @@ impl ReadFailure {
         ReadFailure { code: None, why: why.to_string() }
     }
 
-    /// Keeps the latest failure, except that `Frozen` (too few strips) stays, as the cause of the rest.
+    /// Keeps the latest failure, unless an earlier failure was `Frozen` (too few strips), the root cause.
     fn add(&mut self, later: ReadFailure) {
         if self.code != Some(Code::Frozen) {
             *self = later;
@@ -187,7 +186,7 @@ impl ChunkIo {
         order
     }
 
-    /// Asks replicas in this order. The next one is asked if one refuses, cannot be reached, or is slow.
+    /// Reads from the replicas in `order`, moving on whenever a replica refuses, is unreachable, or is slow.
     async fn read_hedged(
         &self,
         config: &ChunkConfig,

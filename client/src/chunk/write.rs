@@ -57,8 +57,8 @@ fn is_gone(refusal: &Refusal) -> bool {
     matches!(refusal.code, Code::NoSuchChunk | Code::OutsideWindow)
 }
 
-/// Whether a store that refuses a write with this code has not taken the write. With other codes, it can
-/// refuse one that it and other replicas already have.
+/// Whether this refusal proves that the write was not applied. A store can return other codes for a write
+/// that replicas already have.
 fn was_refused_at_once(code: Code) -> bool {
     matches!(
         code,
@@ -94,8 +94,7 @@ impl ChunkIo {
         self.write_as(Numbering::Shared, cancel, config, offset, data).await
     }
 
-    /// Writes at an offset to which a write with an unknown outcome was sent before. It gets an id of its
-    /// own, so that other writes need not wait for it.
+    /// Repeats a write whose outcome is unknown. Uses a fresh client id, so that other writes need not wait.
     pub async fn write_under_new_id(
         &self,
         cancel: &AtomicBool,
@@ -215,7 +214,7 @@ impl ChunkIo {
             }
             match failure.next {
                 RetryAction::PushAgain => {
-                    // A server of the chain does not answer. It is unknown which one.
+                    // Any server of the chain may be the unresponsive one, so suspect all secondaries.
                     chain.iter().filter(|m| **m != config.primary).for_each(|m| self.conns.suspect(*m));
                     // Send the data to the primary alone, which forwards it to the others.
                     pushed = inline.is_some();
@@ -244,9 +243,8 @@ impl ChunkIo {
         }
     }
 
-    /// The stores that forward the data, in order: those in the client's rack first, whether they are primary
-    /// or not. If a replica is suspected, only the primary gets the data, and forwards it to the others. The
-    /// stores of a coded chunk are no chain either: its replicas will be elsewhere.
+    /// The stores that forward the data, in order, beginning in the client's rack. The chain is the primary
+    /// alone if a replica is suspected, or if the chunk is coded, since its replicas will be on other stores.
     fn chain(&self, config: &ChunkConfig) -> Vec<StoreId> {
         let is_suspect = |store: &StoreId| self.conns.is_suspect(self.masters.cluster(), *store);
         if config.code().is_some() || config.members.iter().any(is_suspect) {
@@ -280,8 +278,7 @@ impl ChunkIo {
         let (request, data) = (write.open.id(), &write.data);
         let again = |last: String| FailedAttempt::new(last, RetryAction::PushAgain);
         let first_is_away = |e: NetError| {
-            // The first store of the chain cannot be reached, but the primary may be. If the first store is
-            // the primary, the masters must learn of it.
+            // If the unreachable store is the primary, report it to the masters. Otherwise bypass it.
             if chain[0] == config.primary { e.into() } else { again(e.to_string()) }
         };
         let conn = self.conn(chain[0], Class::Bulk).await.map_err(first_is_away)?;

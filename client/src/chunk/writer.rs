@@ -1,12 +1,13 @@
-//! The ids under which a client writes to stores. It changes them when it begins to hold locks, and when a store says that
-//! they are fenced (`common::fence`).
+//! The ids under which a client writes to stores. The ids change when the client begins to hold locks, and
+//! when a store reports them as fenced (`common::fence`).
 
 use crate::support::in_flight::Requests;
 use common::fence::WriterIds;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
-/// A callback that gets new writer ids before their first use. Its result is kept while writes use them.
+/// A callback that gets new writer ids before their first use, and returns a guard that outlives their
+/// writes.
 pub(crate) type Watcher = Box<dyn Fn(WriterIds) -> Box<dyn Send + Sync> + Send + Sync>;
 
 pub(crate) struct Writer {
@@ -67,7 +68,7 @@ impl Writer {
         *current = WriteSession::new(ids, self.watcher.get());
     }
 
-    /// A store has refused a write of this session as fenced.
+    /// Switches to new ids after a store has refused a write of `session` as fenced.
     pub fn on_fenced(&self, session: &WriteSession) {
         let mut current = self.current.lock().expect("never poisoned");
         if current.ids == session.ids {

@@ -17,8 +17,8 @@ pub struct Appender {
     last: Option<ChunkInfo>,
     /// Set when records must not be sent any more.
     pub(crate) cancel: Arc<AtomicBool>,
-    /// Size at which a chunk is full, and how much of the last one is known to be used. Primaries do not know a size
-    /// that a policy sets, so a chunk can exceed it by one append of each client.
+    /// The size at which a chunk is full, and the known length of the last chunk. Primaries do not enforce a
+    /// policy's chunk size, so each client can exceed that size by one append.
     chunk_bytes: u64,
     used_bytes: u64,
     /// Whether each record is reported to the masters soon. A mount makes its own reports.
@@ -130,7 +130,7 @@ impl Appender {
         }
     }
 
-    /// Ends the last chunk, so that the next record needs another one.
+    /// Seals the last chunk, so that the next record goes to a new chunk.
     async fn seal(&mut self, mut chunk: ChunkInfo) -> Result<()> {
         chunk.length = self.client.inner.io.seal(chunk.config.handle).await?;
         chunk.config.sealed = Some(chunk.length);
@@ -138,7 +138,7 @@ impl Appender {
         Ok(())
     }
 
-    /// The chunk after this one. Another client may have added it already.
+    /// Adds the chunk after `last`, or returns it if another client was faster.
     async fn next_chunk(&mut self, last: Option<ChunkInfo>) -> Result<ChunkInfo> {
         let index = last.map_or(0, |c| c.index + 1);
         let chunk = self.client.inner.layouts.add_chunk(self.file, index, None, true).await?;

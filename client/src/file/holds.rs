@@ -15,7 +15,6 @@ pub(crate) struct Holds(Mutex<Held>);
 
 #[derive(Default)]
 struct Held {
-    /// The number of holds of each file.
     files: BTreeMap<FileId, usize>,
     has_task: bool,
 }

@@ -102,7 +102,7 @@ async fn overwrite(client: &Client, file: FileId, layout: &Layout, at: u64, rest
     let mut at = at;
     for span in layout.spans(at, rest.len() as u64, WRITE_BYTES_MAX as u64) {
         let mut config = layout.chunks()[span.chunk].config.clone();
-        // The announcement changes the times also if this process ends before its report.
+        // Announce first, so that the file's times change even if this process dies before its report.
         client.inner.reports.announce_overwrites(file, nanos(SystemTime::now())).await?;
         let (now, later) = rest.split_at(span.len as usize);
         match client.inner.io.write_chunk(&mut config, Some(span.offset), Bytes::copy_from_slice(now)).await {
@@ -116,7 +116,7 @@ async fn overwrite(client: &Client, file: FileId, layout: &Layout, at: u64, rest
     Ok(at)
 }
 
-/// Writes beyond the end: to the open last chunk while it has space, and else to a new one.
+/// Writes beyond the end of the file: to the open last chunk while that has space, else to a new chunk.
 async fn extend(client: &Client, attr: &Attr, layout: &Layout, at: u64, rest: &mut &[u8]) -> Result<u64> {
     let open = layout.chunks().last().filter(|c| c.config.sealed.is_none());
     let room = open.and_then(|c| attr.chunk_bytes.checked_sub(at - c.start)).filter(|room| *room > 0);

@@ -33,10 +33,9 @@ use tokio::sync::{Mutex, Notify, Semaphore, oneshot};
 
 /// Maximum size of data in flight of all open files of a client, in bytes. Above it, writers wait.
 const IN_FLIGHT_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Unit in which data in flight is counted, in bytes.
+/// How much data in flight one permit of the semaphore stands for.
 const UNIT_BYTES: usize = 4096;
 
-/// Limits for the memory of all open files of a client.
 pub(crate) struct Budget {
     buffered_bytes: AtomicUsize,
     in_flight: Arc<Semaphore>,

@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
-/// Shorter holes are stored as zeros, in bytes: each hole takes a few requests to the masters.
+/// Shorter holes are stored as zeros, since each hole costs several requests to the masters.
 pub const HOLE_BYTES_MIN: u64 = 1024 * 1024;
 
 /// Writes a new file sequentially. The file has no name until [`finish`](Self::finish); if the writer is
@@ -128,7 +128,7 @@ impl FileWriter {
         self.len() == 0
     }
 
-    /// Adds data. It returns when the data is being sent, not when it is durable.
+    /// Appends data, without waiting for it to become durable.
     pub async fn write(&mut self, mut data: &[u8]) -> Result<()> {
         while !data.is_empty() {
             if self.buffer.is_empty() {
@@ -275,8 +275,8 @@ impl FileWriter {
         let owner = self.client.inner.config.owner;
         let mode = mode | KEEP_ATTRIBUTES;
         let mutation = Mutation::Publish { file, path, length, mode, owner, mtime_ns, parents };
-        // Without an answer, the file may have its name already. After a refusal, a late copy of the request can
-        // still give it one. Then the masters delete its data if that has not happened within an hour.
+        // Do not delete the data on drop: an unanswered request may have named the file, and a delayed
+        // duplicate still can. If the file stays unnamed, the masters delete it after an hour.
         self.file = None;
         match self.client.inner.masters.mutate_with_deadline(mutation).await {
             Ok(MasterReply::Attr(attr)) => Ok(attr),

@@ -15,8 +15,8 @@ use futures::future::BoxFuture;
 use std::time::Instant;
 
 pub(crate) const FILE_MODE: u32 = 0o644;
-/// How often a writer retries at least when no server is available. If a machine pauses for seconds, the
-/// leases of its stores expire, and take a moment to renew.
+/// Minimum number of retries while no server is available. After a machine has paused for seconds, its stores
+/// need a moment to renew their leases.
 pub(crate) const NO_SERVER_RETRIES: u32 = 20;
 
 /// Whether the cluster is full, or a quota is used up.
@@ -39,8 +39,8 @@ impl Layouts {
         CachedStat::of_reply(self.make_chunk(create, false).await?, "create")
     }
 
-    /// Carries out a change that adds a chunk. If no server has space, it waits for the trash to be deleted.
-    /// With `waits`, it also waits for servers that are down, and otherwise only for a moment.
+    /// Sends a mutation that adds a chunk. If no server has space, waits for the trash to be purged. If
+    /// servers are down, retries until the deadline with `waits`, and otherwise only briefly.
     pub fn make_chunk(&self, mutation: Mutation, waits: bool) -> BoxFuture<'_, Result<MasterReply>> {
         Box::pin(async move {
             let (deadline, mut for_leases) = (self.masters.deadline(), 0..NO_SERVER_RETRIES);
@@ -54,8 +54,8 @@ impl Layouts {
         })
     }
 
-    /// Adds the chunk with this index to a file, or returns the one that another client has added. `declare` is the
-    /// final length of the chunk before it.
+    /// Adds the chunk with this index to a file, or returns it if another client was faster. `declare` is the
+    /// final length of the previous chunk.
     pub async fn add_chunk(
         &self,
         file: FileId,
@@ -72,9 +72,9 @@ impl Layouts {
         self.make_chunk(Mutation::FillHole { file, offset, near: self.rack.clone() }, waits).await.map(drop)
     }
 
-    /// Adds a hole up to an offset behind the end of a file, and a chunk there: both, or neither. The last chunk must be
-    /// sealed. Masters of earlier builds add only the hole. Returns the last part that was added, or the one that
-    /// another client has put at the offset.
+    /// Atomically adds a hole from the end of a file to `offset`, and a chunk there. The last chunk must be
+    /// sealed. Masters of earlier builds add only the hole. Returns the last chunk or hole that was added, or
+    /// whatever another client has put at `offset`.
     pub async fn add_chunk_at(
         &self,
         file: FileId,
@@ -92,7 +92,7 @@ impl Layouts {
     /// quota may have changed since then.
     pub async fn chunk_bytes(&self, file: FileId, index: u32, before: u64) -> u64 {
         if index == 0 && before == CHUNK_BYTES_MAX {
-            // Most files are small. This saves them a request.
+            // Save a request for small files, which are the majority.
             return before;
         }
         self.masters.attr(&inode_path(file)).await.map_or(before, |attr| attr.chunk_bytes)
@@ -113,9 +113,8 @@ impl Layouts {
         Ok(())
     }
 
-    /// Makes a file longer, with zeros at its end. What others append at the same time stays. The last chunk
-    /// must be sealed. `layout` is what is known of the file, which is shorter than `length`. Returns the
-    /// file's last part.
+    /// Extends a file with zeros to `length`, preserving concurrent appends. `layout` must be shorter than
+    /// `length`, and its last chunk sealed. Returns the file's last chunk or hole.
     pub async fn extend(&self, file: FileId, layout: &Layout, length: u64) -> Result<ChunkInfo> {
         let extended = match self.masters.mutate(Mutation::Extend { file, length }).await {
             // Fallback for old masters. `AddHole` never removes data either, but the file can become too long

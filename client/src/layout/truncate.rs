@@ -10,7 +10,8 @@ use crate::{CachedStat, Error, ExactStat, Result};
 use common::wire::client_master::{ChunkInfo, Condition, MasterReply, Mutation, PUNCH_CHUNKS_MAX};
 use common::{Code, Feature, FileId};
 
-/// Number of attempts to remove data with a current list of chunks. While a large file is repaired, each list can be outdated.
+/// How often a removal of data is tried on the condition that the chunks' epochs are unchanged. During the
+/// repair of a large file, every attempt can fail.
 const CONDITIONAL_ATTEMPTS: usize = 3;
 
 impl Layouts {
@@ -47,7 +48,7 @@ impl Layouts {
         }
     }
 
-    /// Like `empty`, with a new chunk if there is space for one. A truncation itself needs no space.
+    /// Like `empty`, but adds a new chunk only if there is space, since a truncation must work on full disks.
     pub async fn empty_for_rewrite(&self, file: FileId, has: &[ChunkInfo]) -> Result<Option<ExactStat>> {
         match self.empty(file, has, true).await {
             Err(refusal) if is_out_of_space(&refusal) => self.empty(file, has, false).await,

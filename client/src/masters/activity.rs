@@ -18,8 +18,8 @@ const FINAL_REPORT_BYTES_MIN: u64 = 1 << 20;
 
 static PROGRAM: OnceLock<String> = OnceLock::new();
 
-/// Sets the name under which administrators see the clients of this process. By default it is that of the process. Only the
-/// first call counts, and only before a client is used.
+/// Sets the program name that administrators see for this process's clients, instead of the process name.
+/// Only the first call counts, and only before a client is used.
 pub fn set_program_name(name: &str) {
     PROGRAM.get_or_init(|| name.into());
 }

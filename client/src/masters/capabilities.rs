@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// Maximum number of cached capabilities. The masters reissue an evicted capability on request.
 const KEPT_MAX: usize = 65_536;
 
-/// The latest capability for each replica. After a change of the chunk's epoch, or after some minutes, the store
-/// refuses it, and the client asks the masters for the chunk's configuration. The answer has a new one.
+/// The latest capability for each replica. A capability expires after some minutes, or with the chunk's
+/// epoch. The client then fetches the chunk's configuration, which comes with new capabilities.
 #[derive(Default)]
 pub(crate) struct Capabilities {
     /// Whether the masters have ever sent this client a capability.

@@ -18,8 +18,8 @@ use tokio::sync::{Notify, OwnedMutexGuard};
 use tokio::task::spawn_blocking;
 
 const RENEW_EVERY: Duration = Duration::from_secs(3600);
-/// Pause before the next attempt after a failure, and before the second step of a rotation. A client without a
-/// certificate looks for a file as often. Masters and stores learn of a new authority sooner.
+/// Pause after a failed renewal, between searches for a credential file, and before the second step of a
+/// rotation. Masters and stores learn of a new authority within this time.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -29,16 +29,14 @@ const ACCEPTED_WITHIN: Duration = Duration::from_secs(10);
 const HANDSHAKE_RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 pub(crate) struct Certificate {
-    /// How the client was configured. All its connections share the `credentials` in it.
+    /// The client's configuration, whose `credentials` all connections share.
     config: Config,
     file: Mutex<Option<PathBuf>>,
-    /// Whether the background task has begun.
     has_begun: AtomicBool,
     /// Locked until the credential file has been checked against the masters for the first time.
     first_check: Arc<tokio::sync::Mutex<()>>,
     /// Locked while a thread looks for a file with a certificate.
     search_lock: Arc<tokio::sync::Mutex<()>>,
-    /// Wakes the renewal task early.
     wake: Arc<Notify>,
 }
 
@@ -74,11 +72,11 @@ impl Certificate {
         self.config.credentials.get()?.principal()
     }
 
-    /// Looks for a file with a certificate if the client has none. `cluster` is the one that its masters have named,
-    /// or 0. Returns whether the client has a certificate now.
+    /// Searches for a credential file if the client has no certificate. `cluster` is the id that the masters
+    /// have reported, or 0. Returns whether the client has a certificate now.
     ///
-    /// The home directory can be on a file server that does not answer, or in this very mount. So one thread of its
-    /// own reads it, and all other requests go on.
+    /// The search runs on a blocking thread, since the home directory can be on a hung file server, or in
+    /// this very mount.
     pub async fn find_if_missing(self: &Arc<Self>, cluster: ClusterId) -> bool {
         if self.exists() {
             return true;
@@ -255,8 +253,8 @@ struct LoadedFile {
 }
 
 impl LoadedFile {
-    /// Writes the certificate into the file, on a thread that may wait for the disk. A program that ends waits for it.
-    /// Returns false if somebody has replaced the certificate in the file since that was read.
+    /// Writes the certificate into the file on a blocking thread, which delays the program's exit. Returns
+    /// `false` if another process has replaced the certificate since the file was read.
     async fn save(&mut self, path: PathBuf) -> std::io::Result<bool> {
         let Some(new) = self.file.clone() else { return Ok(false) };
         let read = self.text.clone();
@@ -268,8 +266,8 @@ impl LoadedFile {
     }
 }
 
-/// The text of the file with the certificate in `new`; `None` if its certificate is not the one that was `read`. The
-/// masters in it may have changed since then.
+/// Puts the certificate of `new` into the file's current `text`, keeping the list of masters. `None` if the
+/// certificate in `text` differs from that in `read`, the earlier text.
 fn with_certificate(text: &str, read: &str, new: CredentialFile) -> Result<Option<String>, String> {
     let (now, before) = (CredentialFile::parse(text)?, CredentialFile::parse(read)?);
     if (&now.authority, &now.certificate, &now.key) != (&before.authority, &before.certificate, &before.key) {
@@ -304,7 +302,6 @@ impl FileOnDisk {
 struct RenewalStep {
     /// The new content, if it must be changed.
     file: Option<CredentialFile>,
-    /// When to ask the masters again.
     next: Duration,
 }
 

@@ -29,7 +29,7 @@ pub(crate) struct OwnFile {
     pub credential: Arc<Credential>,
 }
 
-/// The directory of the cluster where a mount and `cairn ls` begin: the one in the file, or the root.
+/// The directory in which a mount and `cairn ls` begin: the credential file's `path`, or the root.
 fn directory(file: &CredentialFile) -> Vec<u8> {
     file.path.as_deref().unwrap_or("/").into()
 }
@@ -51,8 +51,8 @@ impl Config {
         })
     }
 
-    /// Completes a configuration that has only addresses: if the user has a file with a certificate for one
-    /// of them, that is used. So programs that name a cluster by addresses need no change.
+    /// Adds the user's certificate to a configuration that has only addresses, if a credential file lists one
+    /// of the addresses. So such programs keep working when the cluster requires certificates.
     pub(crate) fn with_own_credential(mut self) -> Result<Config, Refusal> {
         if self.credentials.get().is_none() {
             // The caller's other configurations share the old `Credentials`, and may be for other clusters.
@@ -97,8 +97,8 @@ pub fn credentials_dir() -> Option<PathBuf> {
     Some(config.join("cairn")).filter(|path| path.is_absolute())
 }
 
-/// The latest file that has a certificate and lists an address of the configuration. An address can have
-/// belonged to an earlier cluster, too.
+/// Finds a credential file with a certificate for one of the configured addresses. The newest file wins,
+/// since an earlier cluster may have had the same address.
 fn find(dir: &Path, config: &Config) -> Result<Option<OwnFile>, Refusal> {
     let mut found: Option<(SystemTime, PathBuf, CredentialFile)> = None;
     // A missing directory just means that the user has no credential files.

@@ -1,10 +1,9 @@
-//! Changes that have no effect after the client has given them up. A request can wait in the network for a
-//! minute, and would then undo what its caller has done since. So each carries a deadline, after which the
-//! masters refuse it, and the client reports an unknown outcome only after that.
+//! Deadlines for mutations. A request can be delayed in the network for a minute, and would then undo its
+//! caller's later changes. So the masters refuse a mutation after its deadline, and only then does the client
+//! report an unknown outcome.
 //!
-//! The deadline is a time by the clock of the leading master, which the client reads now and then. Its own time
-//! of day does not matter. If that clock is set back, or the next leader's is behind, by more than `CLOCK_SKEW_MARGIN`,
-//! changes are accepted for so much longer.
+//! Deadlines use the leader's clock, which the client reads periodically. If that clock is set back, or the
+//! next leader's clock lags, by more than `CLOCK_SKEW_MARGIN`, the deadline is late by the excess.
 
 use super::Masters;
 use crate::support::backoff::FIRST_PAUSE;

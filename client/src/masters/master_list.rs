@@ -13,7 +13,7 @@ use tokio::task::spawn_blocking;
 
 /// How long a closing client may wait for the first list of masters.
 const FIRST_LIST_TIMEOUT: Duration = Duration::from_millis(200);
-/// An idle client sends a request this often, and learns of new masters by it.
+/// An idle client sends a request this often, to learn of new masters.
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Updates the credential file whenever the group of masters changes, until the client is dropped. Releases
@@ -66,8 +66,8 @@ impl Masters {
     }
 }
 
-/// The text of the file with these masters; `None` if it has them. Host names stay: programs that name the cluster by
-/// them find the file. The rest, such as comments, stays if the list is in one line.
+/// The credential file's text with the list of masters updated; `None` if nothing changes. Host names are
+/// kept, since programs find the file by them. Comments survive if the list is on one line.
 fn with_masters(text: &str, cluster: ClusterId, masters: &[String]) -> Result<Option<String>, String> {
     let mut file = CredentialFile::parse(text)?;
     if u64::from_str_radix(&file.cluster, 16) != Ok(cluster.0) {

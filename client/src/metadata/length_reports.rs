@@ -1,6 +1,6 @@
-//! Reports lengths and times of written files to the masters. The data is durable and can be read without
-//! that. So a length is reported a little later, together with those of other files. A program that closes a
-//! file waits until its time is reported (`OpenFile::report`), together with those of others.
+//! Reports the lengths and mtimes of written files to the masters, in delayed batches. Data is durable and
+//! readable without a report. A program that closes a file waits for the batch with the file's mtime
+//! (`OpenFile::report`).
 
 use crate::masters::Masters;
 use crate::support::boot_time::boot_time;
@@ -17,7 +17,7 @@ use std::time::{Duration, Instant, SystemTime};
 const BATCH_DELAY: Duration = Duration::from_millis(20);
 /// The longer batching delay for the reports of an `Appender`: each batch costs a Raft log entry.
 pub(crate) const APPEND_BATCH_DELAY: Duration = Duration::from_secs(1);
-/// How long a client relies on the masters' answer to `Overwriting`. Its clock may be slower than theirs.
+/// How long a client relies on an `Overwriting` announcement, with a margin for clock drift.
 const ANNOUNCEMENT_TTL: Span = Span::from_ms(OVERWRITING_MS * 9 / 10);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How long reported times are remembered. An older answer of the masters may still arrive within this time.
@@ -55,7 +55,7 @@ impl Receipt {
 /// An unacknowledged report, possibly merged from several reports for the same file.
 struct Queued {
     report: WriteReport,
-    /// Never empty.
+    /// The receipts of the callers that queued the report; at least one.
     receipts: Vec<Receipt>,
 }
 
@@ -68,7 +68,6 @@ fn merge(earlier: &WriteReport, later: &WriteReport) -> WriteReport {
 pub(crate) struct Reports {
     masters: Arc<Masters>,
     state: Mutex<State>,
-    /// Held while reports are being sent.
     sending: tokio::sync::Mutex<()>,
 }
 
@@ -112,7 +111,7 @@ impl State {
         taken
     }
 
-    /// Records the masters' answer to these reports. `refusal_of` tells which they have not taken, and why.
+    /// Records the masters' answer to a batch. `refusal_of` returns the refusal of a file's report, if any.
     fn on_answered(&mut self, sent: Vec<Queued>, refusal_of: impl Fn(FileId) -> Option<Refusal>) {
         let now = Instant::now();
         (self.unanswered_since, self.lacks_announcements) = (None, false);
@@ -159,7 +158,7 @@ impl Reports {
 
     pub async fn queue_within(self: &Arc<Self>, wait: Duration, report: WriteReport) -> Receipt {
         if report.file.is_in_snapshot() {
-            // The masters would refuse the reports of all other files together with this one.
+            // Refuse locally: this report would make the masters refuse the whole batch.
             let receipt = Receipt::default();
             receipt.refuse(&Refusal::new(Code::ReadOnly, report.file));
             return receipt;
@@ -209,8 +208,8 @@ impl Reports {
         }
     }
 
-    /// Waits until the masters have all earlier reports, but not longer than `CLOSE_TIMEOUT` if they do not
-    /// answer, however many callers wait one after another. A background task sends the reports in any case.
+    /// Flushes the queued reports, but returns once the masters have been unresponsive for `CLOSE_TIMEOUT`.
+    /// Successive callers share that timeout. A background task keeps sending the reports.
     pub async fn send_with_timeout(self: &Arc<Self>) {
         let silent = self.state().unanswered_since.map_or(Duration::ZERO, |since| since.elapsed());
         let patience = CLOSE_TIMEOUT.saturating_sub(silent);
@@ -254,9 +253,8 @@ impl Reports {
         }
     }
 
-    /// Clears the content tag and object metadata at the masters, before the file's data changes. Cleared
-    /// only by the later report, they would describe the wrong data for a while, and for ever if this client
-    /// died.
+    /// Clears the content tag and object metadata at the masters, before the file's data changes. Leaving
+    /// that to the report would keep a wrong tag for a while, or for ever if this client died.
     pub async fn begin_write(&self, file: FileId) -> Result<()> {
         self.masters.mutate(Mutation::BeginWrite { file, mtime_ns: nanos(SystemTime::now()) }).await.map(drop)
     }

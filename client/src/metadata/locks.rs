@@ -9,8 +9,8 @@ use common::{ClientId, Feature, LockRange, LockRanges, Lockable};
 use std::time::Instant;
 
 impl Client {
-    /// Registers this client for lock delegations under a new id. They last as long as the client calls
-    /// `recalls` regularly. If it loses them, the stores refuse the writes that it has begun from now on.
+    /// Registers this client for lock delegations under a new id. Regular calls of `recalls` renew the
+    /// delegations. If the delegations are lost, the stores fence the writes begun after this call.
     #[doc(hidden)]
     pub async fn begin_locks(&self, name: String) -> Result<ClientId> {
         let ids = random_writer_ids();
@@ -77,8 +77,8 @@ impl Client {
         unpack!(reply, LockConflict, "locks")
     }
 
-    /// For administrators: takes all locks from a holder. When this returns, the stores refuse what it has written under them,
-    /// and other clients can acquire them.
+    /// For administrators: revokes all locks of a holder. On return, the holder's outstanding writes are
+    /// fenced, and other clients can acquire the locks.
     pub async fn evict(&self, holder: ClientId) -> Result<()> {
         self.wait_for_feature(Feature::Fences, |what| tracing::info!("waiting for {what}")).await?;
         self.mutate(Mutation::Evict { holder }).await.map(drop)

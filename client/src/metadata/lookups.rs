@@ -14,7 +14,6 @@ use futures::{StreamExt, stream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
-/// Number of primaries that are asked for lengths at the same time.
 pub(crate) const LENGTHS_AT_ONCE: usize = 64;
 
 impl Client {

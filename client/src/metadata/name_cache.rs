@@ -189,7 +189,7 @@ impl Client {
         }
     }
 
-    /// A program has removed a name, and the kernel is about to learn that.
+    /// Records a local removal of a name, before the kernel gets the reply.
     pub fn has_removed(&self, name: &NameIn) {
         if let Some(cache) = self.name_cache() {
             cache.names().on_removed(name);

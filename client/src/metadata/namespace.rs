@@ -91,8 +91,7 @@ impl Client {
         self.inner.reports.reported_mtime(file)
     }
 
-    /// Time of the last write to a file, if the masters' answer to a request that was sent at this time may
-    /// lack it. In nanoseconds since 1970.
+    /// The time of a file's last write, in nanoseconds since 1970, if a lookup sent at `asked` may miss it.
     #[doc(hidden)]
     pub fn unconfirmed_mtime(&self, file: FileId, asked: Instant) -> Option<i64> {
         self.inner.reports.unconfirmed_mtime(file, asked)

@@ -12,8 +12,7 @@ use std::collections::HashMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-/// Number of files that are remembered; beyond it, all are forgotten. A listing of a directory with
-/// attributes looks up as many at once.
+/// Capacity of `LastChunks`, which is cleared on overflow. A directory listing can add this many files.
 const FILES_MAX: usize = 4096;
 /// How long `stat` may use a cached length. The kernel caches it for up to 0.4 s more.
 const RECENT: Duration = Duration::from_nanos(client_core::file_view::RECENT.0);

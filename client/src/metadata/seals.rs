@@ -26,7 +26,6 @@ pub(crate) struct Seals {
     waiting: Mutex<BTreeMap<FileId, ChunkConfig>>,
     /// Whether a task is running that sends the queued seals. Changes only while `waiting` is locked.
     has_task: AtomicBool,
-    /// Held while seals are under way.
     sending: tokio::sync::Mutex<()>,
 }
 

@@ -1,4 +1,4 @@
-//! Lets a client take the place of one whose process has ended.
+//! Lets a client take over from a client whose process has ended.
 
 use crate::chunk::writer::random_writer_ids;
 use crate::metadata::length_reports::nanos;

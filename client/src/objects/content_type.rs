@@ -1,7 +1,7 @@
 //! The `Content-Type` that the name of an object implies.
 
-/// The type of an object without the attribute `user.s3.content-type`, which would take memory in each master.
-/// A change here changes the type of objects that exist.
+/// The content type of an object without the attribute `user.s3.content-type`. Omitting the attribute saves
+/// memory in the masters. Editing this table changes the type of existing objects.
 pub fn implied_content_type(key: &str) -> &'static str {
     if key.ends_with('/') {
         return "application/x-directory";

@@ -29,8 +29,8 @@ impl Bucket {
         Ok(object)
     }
 
-    /// Corrects the lengths in a page. If a primary does not answer, the listing fails: programs copy as many bytes
-    /// as it names, and then delete the original.
+    /// Corrects the lengths in a page. Fails if a primary does not answer, since a stale length can lose
+    /// data: programs copy the listed number of bytes, and then delete the original.
     pub(super) async fn correct_lengths(&self, page: &mut ObjectPage, open: Vec<OpenItem>) -> Result<()> {
         let measure = |OpenItem { index, attr, chunk }| {
             let bucket = self.clone();

@@ -12,7 +12,7 @@ use common::{Code, Refusal};
 use futures::{Stream, StreamExt};
 use std::sync::Arc;
 
-/// An object that is open for reading. Its data stays for as long as this exists, or one of its streams.
+/// An object that is open for reading. The data is kept while the reader or one of its streams exists.
 #[derive(Clone)]
 pub struct ObjectReader {
     pub(super) file: FileReader,
@@ -69,7 +69,7 @@ impl Bucket {
     /// The tag and attributes for a copy of an object from `get`. Call this when all its data is copied.
     ///
     /// # Errors
-    /// `Busy` if they may not describe that data.
+    /// `Busy` if the source has a tag or attributes, and may have changed during the copy.
     pub async fn describe_copy(&self, key: &[u8], source: Object) -> Result<Put> {
         let Object { info, attributes, .. } = source;
         let has_object_metadata = info.tag.is_some() || !attributes.is_empty();
@@ -99,8 +99,8 @@ impl Bucket {
     }
 }
 
-/// Whether a file still has the data that it had. The length does not count: masters can learn it after the
-/// file was closed. They drop a tag when data changes, but not when attributes do.
+/// Whether a file's data is unchanged. Ignores the length, which can reach the masters after `close`. An
+/// unchanged tag suffices, since the masters clear the tag whenever the data changes.
 fn has_same_data(then: &ObjectInfo, now: &ObjectInfo) -> bool {
     // Before state machine version 10, a writer whose clock is behind changes only the modification time.
     let times = |info: &ObjectInfo| (info.version.ctime_ns, info.mtime_ns);

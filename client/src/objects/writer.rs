@@ -20,7 +20,7 @@ use std::time::SystemTime;
 pub struct ObjectWriter {
     bucket: Bucket,
     file: FileWriter,
-    /// Set while data is added. It stays set if that fails or is cancelled.
+    /// Set during each write, and left set if the write fails or is cancelled.
     lacks_data: bool,
 }
 
@@ -47,12 +47,12 @@ impl ObjectWriter {
         self.file.announce(length);
     }
 
-    /// Like `FileWriter::prepare`. It is of no use before `copy`, which needs no chunk of its own.
+    /// Like `FileWriter::prepare`. Unnecessary before `copy`, which needs no chunk of its own.
     pub async fn prepare(&mut self) -> Result<()> {
         self.file.prepare().await
     }
 
-    /// Adds data. It returns when the data is being sent, not when it is durable.
+    /// Appends data, without waiting for it to become durable.
     pub async fn write(&mut self, data: Bytes) -> Result<()> {
         self.begin()?;
         self.file.write_block(data).await?;
@@ -107,7 +107,7 @@ impl Staged {
         self.length
     }
 
-    /// Makes this the contents of the file at `path`, at once. Unlike with a put, the file keeps its owner,
+    /// Atomically replaces the contents of the file at `path`. Unlike with a put, the file keeps its owner,
     /// mode, attributes and other names, and its old contents always go into the trash. If there is no file,
     /// one is created with `mode`. The rights of this client alone apply, not those of an S3 key.
     pub async fn rewrite(&self, path: &[u8], mode: u32) -> Result<Attr> {

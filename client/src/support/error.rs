@@ -53,8 +53,8 @@ pub(crate) fn needs_upgrade(why: impl std::fmt::Display) -> Error {
     Refusal::new(Code::UnknownVersion, why).into()
 }
 
-/// Refuses to change a file of a snapshot. Its chunks can have the handles of the live file's, and stores know no files, so
-/// they would write to the live one.
+/// Refuses to change a file in a snapshot. Such a file can share chunk handles with the live file, so the
+/// stores would apply the write to the live file.
 pub(crate) fn check_writable(file: FileId) -> Result<(), Error> {
     if file.is_in_snapshot() {
         Err(Refusal::new(Code::ReadOnly, "a file of a snapshot").into())

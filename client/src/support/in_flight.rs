@@ -17,7 +17,7 @@ pub(crate) struct Requests {
     watcher: OnceLock<Box<dyn Fn(ClientId) + Send + Sync>>,
 }
 
-/// An unanswered request. It ends when this is dropped, because it was answered or given up.
+/// A guard for an unanswered request. Dropping the guard frees the request's place in the window.
 pub(crate) struct OpenRequest<'a> {
     requests: &'a Requests,
     request: RequestId,
@@ -34,7 +34,7 @@ impl Requests {
         Requests { counter, ended: Notify::new(), watcher: OnceLock::new() }
     }
 
-    /// The id under which this client currently changes metadata.
+    /// The client id under which requests are currently numbered.
     pub fn client(&self) -> ClientId {
         self.counter.lock().expect("never poisoned").client()
     }

@@ -9,9 +9,9 @@ use object_store::{Attribute, AttributeValue, Attributes, Error, Result};
 const XATTR_PREFIX: &str = "user.s3.";
 /// After `XATTR_PREFIX`, this stands for `x-amz-meta-`.
 const METADATA_PREFIX: &str = "meta.";
-/// Maximum size of the names after `XATTR_PREFIX`, and of the values.
+/// Maximum total size of an object's attribute names (without `XATTR_PREFIX`) and values.
 const BYTES_MAX: usize = 8 * 1024;
-/// Linux allows no longer names of attributes.
+/// Linux's limit for the name of an extended attribute.
 const NAME_BYTES_MAX: usize = 255;
 
 const HEADERS: [(Attribute, &str); 5] = [

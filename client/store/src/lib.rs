@@ -40,7 +40,6 @@ use std::ops::Range;
 
 /// Ranges with a smaller gap between them are read as one, in bytes.
 const COALESCE_GAP_BYTES: u64 = 64 * 1024;
-/// Maximum number of paths that are taken from a stream for deletion at once.
 const DELETED_AT_ONCE: usize = 1000;
 
 /// The files below a directory of a cluster. Clones share one client.

@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 /// The data of a part, and the channel that signals when the writer has accepted it.
 type Part = (PutPayload, oneshot::Sender<client::Result<()>>);
 
-/// Adds a payload to an object, in blocks that need no copy if they are whole.
+/// Appends a payload to an object, in blocks of `WRITE_BYTES_MAX`, which the writer need not copy.
 pub(crate) async fn write(writer: &mut ObjectWriter, payload: PutPayload) -> client::Result<()> {
     for mut data in payload {
         while !data.is_empty() {

@@ -126,8 +126,8 @@ impl FileView {
         if let Some((_, version)) = refresh.current {
             self.pages.set_version(version);
         }
-        // After a notification, the kernel ignores the answer to `stat`. And once writers may have seen a length, its
-        // byte cannot be stored any more.
+        // Store the byte for `stat`, too, after a notification (the kernel then ignores the reply) or if the
+        // file has writers (once they may have seen the length, storing the byte is unsafe).
         let is_needed = refresh.current.is_some() || has_notified || self.writers > 0;
         if is_needed && self.may_store_byte(refresh) && !Mutant::EndNotStored.on() {
             refresh.stage = Stage::ReadingByte;

@@ -12,7 +12,7 @@ use std::ops::Bound;
 const NODES_MAX: usize = 200_000;
 /// The size of the cache is checked after this many insertions.
 const SIZE_CHECK_INTERVAL: usize = 1024;
-/// Maximum size of `Tables::changes`. On overflow, all entries count as changed at the latest time in it.
+/// Maximum size of `Tables::changes`. On overflow, its latest time is assumed for all names and inodes.
 const CHANGES_MAX: usize = 4096;
 
 /// An inode as the masters have reported it.
@@ -24,7 +24,7 @@ pub struct CachedInode {
     pub chunk: Option<ChunkInfo>,
     /// Whether the inode is known to have no extended attributes. Only listings report this.
     pub lacks_xattrs: bool,
-    /// The log time at which this was read.
+    /// The log time at which the masters read the inode.
     pub read_ns: u64,
 }
 
@@ -103,7 +103,6 @@ struct Node {
 pub(super) struct Tables {
     pub directories: BTreeMap<FileId, Directory>,
     nodes: BTreeMap<FileId, Node>,
-    /// The last generation that was given to a directory's table.
     last: u64,
     /// For each changed name or inode, the earliest log time at which a reply includes the change.
     changes: BTreeMap<(FileId, Option<Vec<u8>>), u64>,
@@ -141,7 +140,7 @@ impl Tables {
         self.directories.get(&directory).is_some_and(|known| known.listed == Some(Listed::All))
     }
 
-    /// Up to `limit` names after this one, and whether more follow. `None` if one of them is unknown.
+    /// Up to `limit` names that follow `after`, and whether there are more. `None` unless all are cached.
     pub fn names_after(
         &self,
         attempt: u64,

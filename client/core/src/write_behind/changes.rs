@@ -11,7 +11,7 @@ use common::{Code, FileId, Mutant, Time};
 const SET_GROUP_ID: u32 = 0o2000;
 
 impl WriteBehind {
-    /// The time of a change: not before earlier ones, whatever other machines' clocks say.
+    /// The timestamp for a change: at least the ctime of each inode, which a faster clock may have set.
     pub(super) fn monotonic_time_ns(&self, now_ns: i64, inodes: &[FileId]) -> i64 {
         let known = inodes.iter().filter_map(|inode| self.tables.node(*inode));
         known.map(|node| node.attr.ctime_ns).fold(now_ns, i64::max)
@@ -226,8 +226,8 @@ impl WriteBehind {
         }
     }
 
-    /// Renames. With `replace`, an existing file or empty directory is replaced. Returns the new attributes, and what
-    /// was replaced.
+    /// Renames an entry. With `replace`, an existing file or empty directory is replaced. Returns the new
+    /// attributes, and the replaced inode.
     pub fn rename(
         &mut self,
         from: Place,

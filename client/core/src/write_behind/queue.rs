@@ -18,11 +18,10 @@ const AGE_MAX: Span = Span::from_ms(1000);
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     changes: VecDeque<(Time, Change)>,
-    /// The number of changes that the masters have.
+    /// The number of changes that the masters have acknowledged.
     sent: u64,
     /// How many of `changes`, from the first on, are in the batch that is being sent.
     in_flight: usize,
-    /// Number of the last batch.
     batch: u64,
     /// For each inode that queued changes affect, the number of the last such change.
     last_change_of: BTreeMap<FileId, u64>,
@@ -53,7 +52,7 @@ struct UnsentInode {
     removal: Option<u64>,
     /// Whether stores have refused data of the file, which is harmless if the file is removed.
     is_refused: bool,
-    /// Whether the change was sent with the final length.
+    /// Whether the change that names the file was sent with the final length.
     is_complete: bool,
 }
 
@@ -72,7 +71,7 @@ pub(super) enum DataState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Named {
     pub file: FileId,
-    /// Whether the masters do not know its final length yet.
+    /// Whether the masters do not know the file's final length yet.
     pub is_open: bool,
     /// Whether the batch asked the masters to seal the file's last chunk.
     pub is_sealed: bool,
@@ -231,7 +230,7 @@ impl Queue {
             return None;
         }
         if inherits_group && set.gid.is_some() {
-            // The mode that follows is meant for the new group, so both are sent together.
+            // The masters would ignore a group in the creation, so send it separately, with its mode.
             return Some(AttrChange { atime: SetTime::Keep, mtime: SetTime::Keep, ..set });
         }
         if let Some(Change { kind: ChangeKind::Name { mode, owner, .. }, .. }) = self.creation(inode) {
@@ -241,7 +240,7 @@ impl Queue {
         None
     }
 
-    /// A new file was written to, up to `end`: sets its modification time and change time.
+    /// Updates the length, mtime and ctime of a new file after a write up to offset `end`.
     pub fn written(&mut self, file: FileId, end: u64, time_ns: i64) {
         if let Some(new) = self.uncreated.get_mut(&file) {
             let more = end.min(UNSENT_BYTES_MAX).saturating_sub(new.length);
@@ -294,9 +293,9 @@ impl Queue {
         Some((self.batch, changes.collect()))
     }
 
-    /// How many changes can be sent together now. A closed file gets its name when all replicas have its
-    /// bytes. If it is removed again, stores may refuse them for ever, so it gets the name in the batch that
-    /// also removes it: after a crash between two batches, the file would be there without its bytes.
+    /// How many changes fit into the next batch. A closed file is named only when its data is durable. The
+    /// data of a removed file may never become durable, so its name goes into the same batch as its removal:
+    /// a crash between two batches would leave a file without its data.
     fn sendable_count(&self, urgent: bool, now: Time) -> usize {
         let (mut ready, mut size) = (0, 0);
         // The minimum size of the batch, and whether data of its files is still in flight.

@@ -7,7 +7,7 @@ use common::{FileId, Span, Time};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-/// When another client needs a directory, those that no program has used for this long are returned, too.
+/// A recall also returns all directories that no program has used for this long.
 const IDLE_AFTER: Span = Span::from_ms(1000);
 
 /// With more inodes than this, directories that no program uses are returned.
@@ -15,7 +15,7 @@ const NODES_SOFT_LIMIT: usize = 200_000;
 /// With more inodes than this, directories that programs use are returned, too.
 const NODES_HARD_LIMIT: usize = 2 * NODES_SOFT_LIMIT;
 
-/// Larger directories are requested only when a program changes them.
+/// Maximum number of entries of a directory whose delegation is requested before a program changes it.
 pub const EARLY_ENTRIES_MAX: u64 = 256;
 
 /// One page of a listing: entries in the masters' order, and whether more follow.
@@ -27,14 +27,14 @@ pub(super) struct Tables {
     nodes: BTreeMap<FileId, Node>,
     /// Directories whose delegation is requested, with the time of any recall that overtook the reply.
     requested: BTreeMap<FileId, Option<Time>>,
-    /// Directories that the masters want back, but that have no table, and since when: the answer to the
-    /// request was lost, or the directory was removed here.
+    /// The recall times of directories that have no table, because the reply that granted the delegation was
+    /// lost, or the directory was removed locally.
     recalled_without_table: BTreeMap<FileId, Time>,
 }
 
 #[derive(Debug)]
 pub(super) struct Directory {
-    /// All names. Those without an inode have to be looked up at the masters.
+    /// All names in the directory. A name without an inode must be looked up at the masters.
     entries: BTreeMap<Vec<u8>, Option<FileId>>,
     pub policy: Policy,
     /// The nearest directory with a quota.
@@ -43,7 +43,6 @@ pub(super) struct Directory {
     is_recalled: bool,
     /// When the masters first recalled the directory for another client.
     recalled_at: Option<Time>,
-    /// When the table was made.
     pub since: Time,
     last_used: Time,
 }
@@ -250,8 +249,8 @@ impl Tables {
         }
     }
 
-    /// Up to `limit` names of a delegated directory after this one, in the masters' order, and whether more follow. `None`
-    /// if one of the names must be looked up at the masters.
+    /// Up to `limit` names that follow `after` in a delegated directory, and whether there are more. `None`
+    /// if any of these names must be looked up at the masters.
     pub fn names_after(&self, directory: FileId, after: &[u8], limit: usize) -> Option<Page<FileId>> {
         let entries = &self.directories.get(&directory)?.entries;
         let mut rest = entries.range::<[u8], _>((Bound::Excluded(after), Bound::Unbounded));

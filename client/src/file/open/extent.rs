@@ -48,8 +48,8 @@ impl OpenFile {
         Ok(seen)
     }
 
-    /// Empties a file that will be written to again, and gives it a new chunk in the same step. `None` if it needs an ordinary
-    /// truncation: a large file gives its space up first, since the new data may need it.
+    /// Empties a small file, and adds a chunk for the rewrite in the same step. `None` if an ordinary
+    /// truncation is needed: a large file must free its space before new data is allocated.
     async fn empty_if_small(&self, known: Option<Arc<Layout>>) -> Result<Option<ExactStat>> {
         let layouts = &self.client.inner.layouts;
         let is_small = |layout: &Layout| layout.chunks().len() <= 1 || layout.len() <= CHUNK_BYTES_MAX;
@@ -77,7 +77,7 @@ impl OpenFile {
         layouts.empty_for_rewrite(self.file, present.chunks()).await
     }
 
-    /// Makes the file at least this long, with zeros at its end. What others append at the same time stays.
+    /// Extends the file with zeros to at least `length`. Concurrent appends by other clients are preserved.
     pub async fn extend(&self, length: u64) -> Result<()> {
         check_writable(self.file)?;
         let mut state = self.state.lock().await;
@@ -108,9 +108,9 @@ impl OpenFile {
         Ok(found.next().map(|c| c.start.max(from)).or(end))
     }
 
-    /// Fills a range with zeros, up to the end of the file. Chunks within the range become holes, which frees
-    /// their space. The rest is read first, and only overwritten if it is not zero already: reading takes
-    /// less than writing to all replicas, and no space.
+    /// Fills a range with zeros, up to the end of the file. Whole chunks become holes, which frees their
+    /// space. The remaining bytes are overwritten only if they are not zero already, since a read is cheaper
+    /// than a replicated write.
     pub async fn zero(&self, range: Range<u64>) -> Result<()> {
         const ZEROS: &[u8] = &[0; WRITE_BYTES_MAX];
         check_writable(self.file)?;

@@ -18,7 +18,7 @@ impl State {
         end > layout.len() && layout.chunks().last().is_none_or(|last| last.config.sealed.is_some())
     }
 
-    /// How many bytes the chunk at this offset can take from there on. `None` if no chunk is known there.
+    /// The number of bytes from offset `at` to the limit of its chunk. `None` if no chunk is known there.
     pub(super) fn space_at(&self, at: u64) -> Option<u64> {
         let chunks = self.layout.as_ref()?.chunks();
         let chunk = chunks[..chunks.partition_point(|chunk| chunk.start <= at)].last()?;
@@ -32,11 +32,13 @@ impl State {
 }
 
 impl OpenFile {
-    /// Gets a chunk for the beginning of a write, and returns how many of its bytes fit in there. The masters give out the
-    /// next chunk only when this one is full, so a caller that must know how much was stored writes that many at a time.
+    /// Allocates the chunk at `offset`, and returns how many of `len` bytes fit into it. The masters add the
+    /// next chunk only when this chunk is full, so a caller that needs an exact count of stored bytes must
+    /// write no more than the result at a time.
     ///
     /// # Errors
-    /// There is no space, or data of earlier writes cannot be sent. The file has the same contents and length as before.
+    /// There is no space, or data of earlier writes cannot be sent. The file's contents and length are
+    /// unchanged.
     #[doc(hidden)]
     pub async fn room_for(&self, offset: u64, len: usize) -> Result<usize> {
         check_writable(self.file)?;

@@ -130,8 +130,8 @@ impl OpenFile {
         Ok(())
     }
 
-    /// The chunk for the data at an offset, the offset in this chunk, and the space there. `None` if the file
-    /// had to be changed first. Refused if the file has changed unexpectedly.
+    /// The chunk for file offset `at`, the offset within the chunk, and the space from there on. `None` if
+    /// the layout had to be changed first: call again. Refused if another client has changed the layout.
     pub(super) async fn chunk_for_write(
         &self,
         state: &mut State,
@@ -200,7 +200,8 @@ impl OpenFile {
         }
     }
 
-    /// A write has ended. If its chunk was gone, the data is sent to the chunk that is there now.
+    /// Handles the outcome of a write. If the chunk has changed meanwhile, resends the data by the new
+    /// layout.
     async fn on_done(&self, state: &mut State, done: Option<std::result::Result<WriteOutcome, RecvError>>) {
         let done = done.expect("each range has a write in flight");
         let WriteOutcome { took, cancel, range, data, outcome } =

@@ -171,15 +171,14 @@ impl OpenFile {
         changed
     }
 
-    /// Like `forget_time`, without waiting. It takes its place in the queue for the file's lock at once, so later writes come after it.
+    /// Like `forget_time`, in the background. Queues for the file's lock at once, ahead of any later write.
     #[doc(hidden)]
     pub fn forget_time_in_turn(self: Arc<Self>) {
         begin(&Handle::current(), unconstrained(async move { self.forget_time().await }));
     }
 
-    /// Reports writes to the masters. They know the modification time when this returns, so that it is the
-    /// same for all clients from then on. The length follows a little later, since clients that open the file
-    /// get it from the primary of the last chunk.
+    /// Reports writes to the masters. On return, all clients see the new mtime. The length may be reported a
+    /// little later, since clients that open the file get the length from the last chunk's primary.
     pub async fn report(&self) -> Result<()> {
         let mut state = self.state.lock().await;
         self.drain(&mut state).await?;

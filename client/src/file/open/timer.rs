@@ -26,7 +26,7 @@ pub(crate) struct Timer(Mutex<Schedule>);
 struct Schedule {
     due: BTreeMap<FlushKey, Weak<Shared>>,
     count: u64,
-    /// Whether the task runs. It ends when no file is left.
+    /// Whether the timer task runs. The task ends when no flush is scheduled.
     is_running: bool,
 }
 
