@@ -4,7 +4,7 @@ use anyhow::Context;
 use kube::{Client, Config};
 use std::time::Duration;
 
-/// A request fails when its connection has been silent for this long. An API server that has lost its power closes nothing.
+/// Detects a dead API server, whose connections stay open after a power loss.
 pub const IO_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Connects to the API server with this pod's service account.

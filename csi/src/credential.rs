@@ -11,10 +11,9 @@ use kube::api::ObjectMeta;
 pub const ENTRY: &str = "credential.toml";
 /// The type of Secrets that the controller keeps up to date.
 pub const KIND: &str = "cairn/credential";
-/// The entry of a Secret that has a join token.
 pub const TOKEN: &str = "token";
 
-/// Parses a credential file. Without a certificate, nothing would keep volumes apart.
+/// Parses a credential file. Requires a certificate, since only certificates isolate volumes.
 pub fn parse(text: &str) -> anyhow::Result<ClientFile> {
     let file = ClientFile::parse(text).map_err(|why| anyhow!("{ENTRY}: {why}"))?;
     ensure!(file.certificate.is_some(), "{ENTRY} has no certificate: make one with `cairn admin client add`");

@@ -1,8 +1,8 @@
-//! The role `node`: it answers the kubelet, and is the keeper of one mount for each staged volume.
+//! The role `node` answers the kubelet, and is the keeper of one mount for each staged volume.
 //!
-//! Several can run on a node at once, as during an upgrade. The *newest* one takes all mounts over, and then the kubelet's
-//! sockets. If it ends, the one before it is the newest again, and takes them back. Nothing is known only in memory: the truth
-//! is in the table of mounts, in `records`, and in `hold`.
+//! Several `node` processes can run at once, as during an upgrade. The newest process takes over all mounts,
+//! and then the kubelet's sockets. If it exits, its predecessor takes both back. All state is in the kernel's
+//! mount table, in `records`, and in `hold`.
 
 pub mod calls;
 mod keepers;

@@ -13,7 +13,8 @@ pub const ENTRY: &str = "one-node.json";
 pub struct Assignment {
     /// The node that has, or last had, the volume; empty if none had it.
     pub node: String,
-    /// Whether pods may start on that node. The controller clears this before it looks for the node's pods, so that none starts unseen.
+    /// Whether pods may start on `node`. The controller clears this flag before listing pods, so that the
+    /// list cannot miss a starting pod.
     pub is_open: bool,
     /// Whether pods that only read may run anywhere, since the volume also has `ReadOnlyMany`.
     pub admits_readers: bool,

@@ -1,4 +1,4 @@
-//! What runs in the pod of a master or chunkserver before the server starts, when it is back, and before it stops.
+//! The init container, startup probe and stop hook of a master's or chunkserver's pod.
 
 mod capacity;
 mod replicas;
@@ -142,8 +142,8 @@ impl Prepare {
             .with_context(|| format!("write {}", self.config.display()))
     }
 
-    /// The cluster and the id of a master that was restored from a backup. It has the certificate of a lost master for a while,
-    /// so it cannot take its id from that.
+    /// The cluster and id of a master restored from a backup. Such a master temporarily uses a lost master's
+    /// certificate, which names the wrong id.
     fn restored_identity(&self) -> Option<(String, u64)> {
         let identity = std::fs::read_to_string(self.dir.join("identity")).ok()?;
         let id = identity.lines().find_map(|line| line.strip_prefix("master "))?.parse().ok()?;
@@ -169,7 +169,8 @@ impl Prepare {
         self.publish_administrator(secrets, admin_secret).await
     }
 
-    /// Only the first master founds a cluster, and only if all others say that they are empty, too: it may have lost its volume.
+    /// Only the first master creates a cluster, and only if all other masters are uninitialized. Otherwise it
+    /// may just have lost its volume.
     async fn may_create_cluster(&self, secrets: &Api<Secret>, admin_secret: &str) -> anyhow::Result<bool> {
         if self.master_address() != self.masters.first() || secrets.get_opt(admin_secret).await?.is_some() {
             return Ok(false);

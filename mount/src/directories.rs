@@ -1,12 +1,12 @@
-//! Reads directories for the kernel, which can resume at any position that it was given. Names may be as
-//! old as the listing, as POSIX allows. Attributes may not, since the kernel treats them like those of a
-//! lookup. So they are requested when the kernel asks for them.
+//! Reads directories for the kernel, which can resume at any position that it was given. Names may be as old
+//! as the listing, as POSIX allows. Attributes are fetched for each request, since the kernel caches them
+//! like those of a lookup.
 //!
-//! The first request gets all names of a small directory, and the listing keeps them. So a program that renames the
-//! entries while it reads them meets each one once, as on a local disk.
+//! The first request fetches all names of a small directory, and the listing keeps them. So a program that
+//! renames entries while reading sees each entry once, as on a local disk.
 //!
-//! The journal has the names at which the kernel can continue. After a crash, returning an error instead is not an option: the shell and git take it
-//! for the end of the directory.
+//! The journal stores the names at which the kernel can resume, so listings survive a crash. Failing them
+//! instead would be unsafe: the shell and git take an error for the end of the directory.
 //!
 //! This module may import `pending`, `kernel` and `journal`.
 
@@ -26,7 +26,7 @@ use tokio::sync::Mutex;
 const SEEK_POINT_EVERY: u64 = 1024;
 /// Number of entries that are expected to fit into the first `readdirplus` reply.
 const REPLY_ENTRIES_MIN: u32 = 128;
-/// Number of entries that are requested first. No more fit into the 32 KiB that the C library reads at a time.
+/// At most this many entries fit into the 32 KiB that the C library reads at a time.
 const FIRST_ENTRIES: u32 = 32 * 1024 / 24;
 
 /// The open directories, by their handles.
@@ -135,7 +135,7 @@ struct State {
     /// Seek points: for some positions, the name of the preceding entry. A position is the number of entries
     /// before it.
     seek_points: BTreeMap<u64, Vec<u8>>,
-    /// The names of the page in the journal. A crash can leave those of two pages.
+    /// The journal record with the names in `page`. After a crash there can be two records.
     records: Vec<Record>,
     /// Estimate of how many entries fit into a `readdirplus` reply, based on the previous reply.
     reply_entries: u32,
@@ -144,7 +144,6 @@ struct State {
 /// What is requested of each entry.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ListingDetail {
-    /// Names and kinds.
     Names,
     /// Also the attributes, as in a lookup.
     All,
@@ -152,7 +151,6 @@ enum ListingDetail {
 
 /// Consecutive entries of a directory.
 struct Page {
-    /// The position of the first entry.
     first: u64,
     entries: Vec<DirEntry>,
     has_more: bool,
@@ -198,7 +196,7 @@ impl Listing {
         Ok(state.tail(position))
     }
 
-    /// Entries from a position on, about as many as fit into an answer. Each has the position after it, and whether its
+    /// About one reply's worth of entries from `position` on, each with the next position and whether its
     /// attributes are current.
     pub async fn entries(&self, position: u64) -> Outcome<Vec<(u64, DirEntry, bool)>> {
         let mut state = self.state.lock().await;

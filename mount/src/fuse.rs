@@ -70,8 +70,8 @@ pub struct Dispatcher {
     admission: Arc<Admission>,
 }
 
-/// The caller's uid, or `None` for root, who may remove other users' files. If the kernel sends no uid (only
-/// on idmapped mounts, which are not enabled), a uid that owns nothing.
+/// The caller's uid, or `None` for root, who may remove other users' files. A missing uid (only on idmapped
+/// mounts, which are not enabled) becomes one that owns nothing.
 fn user(req: &Request) -> Option<u32> {
     Some(req.uid().unwrap_or(u32::MAX)).filter(|uid| *uid != 0)
 }

@@ -151,8 +151,6 @@ impl Handles {
         self.files.lock()
     }
 
-    /// Makes the selected handles of a file fail until they are closed, for example because they have lost a
-    /// lock.
     pub fn lose(&self, file: FileId, is_lost: impl Fn(u64) -> bool) {
         self.mark_lost(file, LossKind::Lock, is_lost);
     }
@@ -237,8 +235,7 @@ impl Handles {
         &self.small_files
     }
 
-    /// Adds a handle of a file, which may have been created just now. If the file was open already, returns
-    /// it: it may hold older information than `seen`.
+    /// Adds a handle. If the file was already open, returns its `OpenFile`, which may be older than `seen`.
     pub fn open(
         &self,
         client: &Client,
@@ -302,7 +299,6 @@ impl Handles {
         }
     }
 
-    /// Whether a program has a file open.
     pub fn is_used(&self, file: FileId) -> bool {
         self.table().get(&file).is_some_and(|open| !open.handles.is_empty())
     }

@@ -20,8 +20,8 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 
-/// A worker takes over only a journal of this version. A changed row of the table at `Kind` needs a new one. A new row
-/// does not: workers leave records alone whose kind they do not know.
+/// A worker takes over only a journal of this version. Increment it when the layout of a `Kind` changes. New
+/// kinds need no increment, since workers ignore unknown kinds.
 const VERSION: u64 = 1;
 /// A multiple of every page size.
 const HEADER_BYTES: u64 = 64 * 1024;
@@ -41,7 +41,7 @@ const CONTINUED: u64 = 1;
 /// | `Client` | The two halves of the id under which the worker changes metadata | |
 /// | `Inode` | File, lookup count, flags, length, mode without set-id bits, access control lists | |
 /// | `Name` | Directory, file | The name |
-/// | `Handle` | File, handle, why it fails (`Lost`) or 0, size of a chunk, an error that it has not returned yet | |
+/// | `Handle` | File, handle, why it fails (`LossKind`) or 0, size of a chunk, an error that it has not returned yet | |
 /// | `Unsaved` | File, whether data or only a time is unsaved | |
 /// | `StartedRequest` | Id of a request that must not be carried out twice | |
 /// | `Lease` | The two halves of the holder of locks, the end of its lease | |
@@ -220,7 +220,7 @@ impl Journal {
         Ok(inherited)
     }
 
-    /// Adds a record. Only after `take_over`.
+    /// Call `take_over` first.
     pub fn add(self: &Arc<Self>, kind: Kind, words: &[u64], text: &[u8]) -> Record {
         let bytes = 8 * words.len() + text.len();
         assert!((1..1 << 24).contains(&bytes), "a record of {bytes} bytes");

@@ -1,9 +1,9 @@
-//! The process that outlives the workers of a mount. It holds the connection to the kernel and the journal, replaces a worker that
-//! has ended, and replaces one on request. It sends no request to the mount, or to a server. It imports only `link`, `kernel`
-//! and `journal`.
+//! The keeper outlives the workers of a mount. It holds the kernel connection and the journal, and replaces
+//! the worker after an exit or on request. It never calls the mount or a server, and imports only `link`,
+//! `kernel` and `journal`.
 //!
-//! At most one worker serves. The next one gets ready beside it, and takes over only after the old worker has exited. That also holds
-//! if the two have different keepers (`custody`).
+//! At most one worker serves. Its successor prepares concurrently, but takes over only after the old worker
+//! has exited, even if their keepers differ (`custody`).
 
 pub(crate) mod alone;
 pub(crate) mod control;
@@ -38,25 +38,24 @@ const READY_TIMEOUT: Duration = Duration::from_secs(10);
 /// A restart fails if the new worker is not serving within this time. The old worker refuses the hand-over
 /// sooner, unless it hangs.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(75);
-/// Window in which crashes are counted. At the first threshold below, resent requests are refused; at the
-/// second, the mount ends.
+/// Only crashes within this window count towards the thresholds below.
 const CRASH_WINDOW: Duration = Duration::from_secs(60);
 const CRASHES_TO_REFUSE: usize = 2;
 const CRASHES_TO_END: usize = 5;
 
 pub struct KeeperConfig {
-    /// The mount point: an absolute path without links.
+    /// An absolute path without symbolic links.
     pub point: PathBuf,
     /// The executable that the workers run.
     pub program: PathBuf,
     /// The command line of a worker, beginning with its name.
     pub arguments: Vec<OsString>,
-    /// The mount ends when it has had no worker for this long, unless the last one has handed it over.
+    /// After a crash, the mount ends if no worker takes over within this time.
     pub wait: Duration,
 }
 
 enum Event {
-    /// A message of the worker with this process id; `None` after the last one.
+    /// A worker's pid and message. `None` means that the worker has closed the link.
     WorkerMessage(u32, Option<Message>),
     Restart(RestartClient),
     FlushEagerly,
@@ -71,7 +70,6 @@ struct StandbyWorker {
 
 struct Restart {
     client: RestartClient,
-    /// The process id of the new worker.
     worker: u32,
     began: Instant,
 }
@@ -93,10 +91,10 @@ struct Keeper<'a> {
     ownership: Ownership,
     events: Sender<Event>,
     journal: File,
-    /// `None` until the first worker has mounted, and for good if the kernel cannot resend requests.
+    /// `None` until the first worker has mounted. Stays `None` if the kernel cannot resend requests.
     device: Option<Device>,
     is_mounted: bool,
-    /// The program of the last worker that has served. An upgrade puts a new one at the path in the plan.
+    /// The executable of the last worker that served. Kept open, since an upgrade replaces the file.
     last_good_binary: File,
     serving: Option<WorkerProcess>,
     next: Option<StandbyWorker>,
@@ -104,7 +102,7 @@ struct Keeper<'a> {
     restart: Option<Restart>,
     vacancy: Option<Vacancy>,
     crashes: VecDeque<Instant>,
-    /// Whether a waiting request may have caused the last crashes.
+    /// Whether the next worker must refuse resent requests, since one may have caused the recent crashes.
     refuses_resent: bool,
     flushes_eagerly: bool,
     is_stopping: bool,

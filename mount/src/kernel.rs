@@ -24,8 +24,7 @@ use std::sync::LazyLock;
 pub(crate) type EntryName = (common::FileId, Vec<u8>);
 pub(crate) type EntryNameRef<'a> = (common::FileId, &'a [u8]);
 
-/// Maximum length of a mount's name in characters: with up to 4 bytes each, it fits into the 255 bytes that
-/// the masters accept.
+/// A character has up to 4 bytes, and the masters accept 255 bytes.
 const NAME_CHARS: usize = 60;
 
 /// Whether a FUSE file system is mounted on a directory.

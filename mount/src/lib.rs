@@ -29,7 +29,7 @@ use std::io;
 use std::sync::Arc;
 use tokio::runtime::Runtime;
 
-/// Maximum of requests that the kernel has in progress without a program waiting for each, like read-ahead.
+/// Limits the kernel's concurrent asynchronous requests, such as read-ahead.
 const BACKGROUND_MAX: u16 = 64;
 /// Maximum of data in one read or write request of the kernel, in bytes.
 const REQUEST_BYTES_MAX: u32 = 1024 * 1024;
@@ -97,8 +97,8 @@ pub struct Options {
     pub mount: Vec<MountOption>,
     /// If set, the kernel's requests are measured.
     pub requests: Option<Arc<Requests>>,
-    /// Whether programs need not wait until the masters have their changes of names, and the stores the data of small
-    /// new files. A crash of this machine can lose the last second of them.
+    /// Whether changes of names, and the data of small new files, are sent in the background. A crash of this
+    /// machine can lose the last second of changes.
     pub write_behind: bool,
 }
 

@@ -1,8 +1,8 @@
-//! The messages between a keeper and its worker. A keeper is never upgraded, so each later build must speak with it: no message
-//! may change its meaning, and both ends ignore those that they do not know.
+//! The messages between a keeper and its worker. A running keeper is never upgraded, so no message may change
+//! its meaning, and both ends ignore unknown messages.
 //!
-//! The link is a socket of packets, and the worker's standard input. A packet has the code of a message, a text, and
-//! descriptors.
+//! The link is a `SOCK_SEQPACKET` socket on the worker's standard input. Each packet has a message code, a
+//! text, and descriptors.
 
 use rustix::net::{
     AddressFamily, RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
@@ -20,7 +20,7 @@ pub const BEGIN: u8 = b'B';
 /// From the worker: it has reached the masters, and can serve. If it has mounted, the message carries the
 /// connection to the kernel, provided that the kernel supports replacing workers.
 pub const READY: u8 = b'R';
-/// From the keeper: no other worker runs, so this one takes over.
+/// From the keeper: no other worker runs, so the receiver takes over.
 pub const SERVE: u8 = b'S';
 /// Like `SERVE`, but the worker refuses all requests resent from earlier workers.
 pub const SERVE_ONLY_NEW: u8 = b'N';

@@ -75,13 +75,13 @@ impl Locks {
     pub async fn lock(self: &Arc<Self>, request: LockRequest, revalidate: Revalidate<'_>) -> Outcome<()> {
         self.table.mark_used();
         let locked = self.acquire(&request, revalidate).await;
-        // More may be claimed than the locks need, since a request or an earlier lock was larger.
+        // The claim may now exceed the locked ranges, as after a failed request or a downgraded lock.
         locked.and(self.return_if_contended(request.target).await)
     }
 
     async fn acquire(self: &Arc<Self>, request: &LockRequest, revalidate: Revalidate<'_>) -> Outcome<()> {
         let table = &self.table;
-        // Like Linux, releases a `flock` lock before waiting for another one of the same owner. So they cannot deadlock.
+        // Like Linux, release the owner's `flock` lock before converting it, so two upgrades cannot deadlock.
         if request.target.flock
             && !matches!(table.try_lock(request)?, LockAttempt::Locked)
             && table.has_locked(request.target, request.owner)
@@ -128,8 +128,7 @@ impl Locks {
                 // Stored even if `revalidate` failed: a claim that is not known here would never be
                 // returned.
                 self.table.set_claimed(holder, target, ranges, is_wide);
-                // No other task can return the claim before the program has its lock, since that needs the
-                // gate.
+                // `changing` is still held, so no other task can return the claim before the lock is taken.
                 let step = seen.and_then(|()| self.table.try_lock(request))?;
                 drop(changing);
                 if matches!(step, LockAttempt::Locked) {

@@ -1,6 +1,5 @@
-//! What a mount does for each request of a program. `Mount` sends the requests to the servers, and combines the owners of the
-//! mount's state: `view`, `locks`, `directories`, `pending` and `handles`. It never answers the kernel, and
-//! keeps only what single operations remember between calls.
+//! Implements the file system operations. `Mount` calls the servers, and coordinates `view`, `locks`,
+//! `directories`, `pending` and `handles`, which own the state. It never replies to the kernel.
 
 mod attributes;
 mod close;
@@ -91,8 +90,8 @@ impl Mount {
     /// Flushes all data and metadata, and returns delegations and locks to the masters.
     pub async fn end(&self) -> io::Result<()> {
         let sent = self.pending.end().await.map_err(|error| io::Error::from_raw_os_error(error.0));
-        // The kernel does not wait for the answer to its last request about a file (`release`), so data may be
-        // unwritten. All files are flushed at once, since each can wait for servers that do not answer.
+        // Data may be unwritten, since an unmount does not wait for replies to `release`. Flush all files
+        // concurrently, so that timeouts of unreachable servers do not add up.
         let flush =
             self.handles.files().into_iter().filter_map(|file| self.handles.get(file)).map(async |file| {
                 self.pending.send_deferred(file.file()).await;

@@ -34,7 +34,6 @@ pub struct Pending {
 pub enum Name<'a> {
     /// A name that the change may remove from a file.
     Unlinked(&'a EntryName),
-    /// A new name, or that of a directory.
     Other(&'a EntryName),
 }
 
@@ -122,7 +121,7 @@ impl Pending {
         sender.send_all().await?;
         let direct_changes = sender.direct_changes.read().await;
         {
-            // Another program must not change these names here in the meantime.
+            // Keep other programs from queueing changes of these names during the direct change.
             let mut core = sender.core();
             names.iter().for_each(|(directory, name)| core.forget_name(*directory, name));
         }
@@ -154,7 +153,7 @@ impl Pending {
         sender.send_all().await
     }
 
-    /// The inode if the masters know it, and otherwise the nearest directory above it that they know.
+    /// The inode itself, or else its nearest ancestor, that the masters already know.
     pub fn known_above(&self, id: FileId) -> FileId {
         self.sender.as_ref().map_or(id, |sender| sender.core().known_above(id))
     }

@@ -112,7 +112,7 @@ impl KernelView {
         self.has_acls
     }
 
-    /// The permission bits of a new inode. If it inherits an access control list, that applies in place of the umask.
+    /// The permission bits of a new inode. An inherited access control list replaces the umask.
     pub fn new_mode(&self, parent: FileId, mode: u32, umask: u32) -> u32 {
         let inherits = self.has_acls && !self.inodes.lacks_acl(parent, ACL_XATTRS[1]);
         if inherits { mode & 0o7777 } else { mode & !umask & 0o7777 }

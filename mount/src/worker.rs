@@ -1,5 +1,5 @@
-//! The process that answers the kernel. Its keeper has started it, and says when it may take the mount over, and when it has to
-//! hand it over. It may import all folders except `keeper`.
+//! The worker answers the kernel's requests. Its keeper starts it, and orders the takeover and hand-over of
+//! the mount. This module may import all folders except `keeper`.
 
 mod hand_over;
 mod origin;
@@ -86,9 +86,9 @@ impl Worker {
         let _ = self.link.send(link::FAILED, error, &[]);
     }
 
-    /// Mounts at `point`, an absolute path without links, or takes the mount over. Calls `serving` when it answers the kernel, and
-    /// returns when the mount has ended. The caller must not wait for the runtime's threads then: one of them can still be
-    /// blocked on `/dev/fuse`. After a hand-over, it ends the process instead.
+    /// Mounts at `point`, an absolute path without links, or takes the mount over. Calls `serving` just
+    /// before the first request. Exits the process after a hand-over, and returns if the mount ends. The
+    /// caller must not join the runtime's threads, since one may still block on `/dev/fuse`.
     pub fn serve<'a>(
         &'a self,
         client: Client,

@@ -1,5 +1,5 @@
-//! Gives a `ReadWriteOnce` volume to the node whose pods use it. It passes to another node when those pods have ended or are
-//! deleted, as an attachment would.
+//! Assigns a `ReadWriteOnce` volume to the node whose pods use it. Like a Kubernetes volume attachment, the
+//! assignment moves only after those pods have ended or are deleted.
 
 use super::Context;
 use super::lists::{Key, Selection};

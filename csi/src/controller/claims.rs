@@ -112,7 +112,6 @@ impl VolumeRequest {
     }
 }
 
-/// The name of a claim's volume.
 pub fn bound_to(claim: &PersistentVolumeClaim) -> Option<&str> {
     claim.spec.as_ref()?.volume_name.as_deref().filter(|name| !name.is_empty())
 }

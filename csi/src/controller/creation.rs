@@ -17,7 +17,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 const PROGRESS_EVERY: Duration = Duration::from_secs(30);
-/// Attempts to add a finalizer to a clone's source. Concurrent clones of that source cause conflicts.
+/// Concurrent clones of one source conflict when they add their finalizers.
 const CONFLICTS_MAX: usize = 5;
 const ERROR_BYTES_MAX: usize = 400;
 
@@ -165,7 +165,7 @@ async fn fill(
                 .context("delete the snapshot of the source")?;
         }
     }
-    // Set the quota after the copy, since open files of the source may have exceeded the same quota a little.
+    // Set the quota last: a source with open files can slightly exceed its quota, and the copy would fail.
     client.set_quota(&path, request.quota).await.context("set the quota")?;
     context.kubernetes.log_step(&request.name, "set the quota");
     Ok(())
@@ -227,7 +227,8 @@ pub async fn move_into_place(context: &Context, attempt: &str, volume: &Volume) 
     Ok(())
 }
 
-/// Removes an unfinished volume. Its snapshot is deleted first, since only the directory's name leads to it.
+/// Removes an unfinished volume. Deletes its temporary snapshot first, since a retry could not find the
+/// snapshot without the directory's name.
 pub async fn remove_attempt(context: &Context, attempt: &str) -> anyhow::Result<()> {
     let (client, name) = (context.cluster.client(), snapshot_name(attempt));
     for snapshot in client.snapshots().await?.iter().filter(|snapshot| snapshot.name == name.as_bytes()) {

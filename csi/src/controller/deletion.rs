@@ -11,8 +11,8 @@ use kube::ResourceExt;
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
 use serde_json::json;
 
-/// Advances the deletion of a volume. The first requests fail if the PersistentVolume has changed since it was listed. The directory is
-/// touched only when Kubernetes has accepted the deletion, and so lets no claim have the volume any more.
+/// Advances the deletion of a volume. The directory is touched only after Kubernetes has accepted the
+/// deletion of the unchanged PersistentVolume, so that no claim can bind it any more.
 pub async fn delete(context: &Context, volume: &Volume) -> anyhow::Result<()> {
     let Context { kubernetes, cluster, .. } = context;
     cluster.check(volume.handle)?;

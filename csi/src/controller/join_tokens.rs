@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
-/// Age at which a join token is replaced. It lasts for an hour, but the removal of any server revokes it.
+/// A join token is valid for an hour, but the removal of any server revokes it, so it is replaced early.
 const REPLACED_AFTER: Duration = Duration::from_secs(30);
 
 pub async fn supply(

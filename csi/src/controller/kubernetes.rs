@@ -123,9 +123,9 @@ impl Kubernetes {
         Ok(all)
     }
 
-    /// Rereads a volume's objects from the API server. Claims come before volumes: a claim exists before its
-    /// unfinished directory, and the PersistentVolume before the claim is bound. So a directory that can
-    /// still become a volume is seen with one of the two.
+    /// Rereads a volume's objects from the API server. A directory counts as abandoned without a pending
+    /// claim or a PersistentVolume, so claims are read first: if a claim is already bound, the later read is
+    /// sure to find its PersistentVolume.
     pub async fn read_again(&self, name: &str, old: View) -> anyhow::Result<View> {
         let mut claims: Vec<PersistentVolumeClaim> = self.get_all(keys(&old.claims)).await?;
         let is_own = |claim: &PersistentVolumeClaim| volume::name_for(claim).as_deref() == Some(name);

@@ -79,7 +79,8 @@ fn request(url: String) -> anyhow::Result<Request<Vec<u8>>> {
     Ok(Request::get(url).header("Accept-Encoding", "identity").body(vec![])?)
 }
 
-/// Fetches one object. Its name must be one that the API server has accepted. This needs only the right to list.
+/// Fetches one object by a filtered list, which needs no `get` permission. The name is not escaped, so the
+/// API server must have validated it.
 pub async fn get<K: Kind + 'static>(client: &Client, key: &Key) -> anyhow::Result<Option<K>> {
     let namespace = Some(key.namespace.as_str()).filter(|namespace| !namespace.is_empty());
     let named = Selection::new(namespace, &format!("metadata.name%3D{}", key.name), Some);

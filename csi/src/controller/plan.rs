@@ -49,7 +49,6 @@ pub enum Task {
         claim: PersistentVolumeClaim,
     },
     IssueCredential(Volume),
-    /// Assigns a `ReadWriteOnce` volume to a node.
     Assign {
         volume: Volume,
         secret: Secret,
@@ -64,7 +63,6 @@ pub enum Task {
     Delete(Volume),
     /// Removes the finalizer from a PersistentVolume whose directory is retained.
     RemoveFinalizer(Volume),
-    /// Brings all credentials up to date.
     Renew {
         own: String,
         secrets: Vec<Secret>,
@@ -229,7 +227,8 @@ fn next_node(volume: &Volume, secret: &Secret, users: &[ClaimUser]) -> Option<Ta
     (present != wanted).then(|| Task::Assign { volume: volume.clone(), secret: secret.clone() })
 }
 
-/// `claim` is the one that the volume names, if that exists. `access` is the task for which pods wait, if any.
+/// `claim` is the volume's claim, if it exists. `access` is a due task that issues the credential or assigns
+/// a node.
 fn next_step(volume: &Volume, claim: Option<&PersistentVolumeClaim>, access: Option<Task>) -> Option<Task> {
     let is_disposable = volume.spec().persistent_volume_reclaim_policy.as_deref() == Some("Delete");
     // Check the claim itself, since the volume's phase lags behind a change of `claimRef`.

@@ -19,7 +19,7 @@ use tokio::net::UnixListener;
 use tokio::sync::watch;
 use tonic::Status;
 
-/// Snapshots of the cluster's maximum that are reserved for clones, each of which needs a temporary one.
+/// This many of `SNAPSHOTS_MAX` are reserved, since each clone needs a temporary snapshot.
 const KEPT_FOR_CLONES: usize = 24;
 const NANOS_PER_SECOND: i64 = 1_000_000_000;
 

@@ -127,7 +127,7 @@ impl Layout {
         let secret = SecretReference { name: name.clone(), namespace: Some(namespace.into()) };
         let mut modes =
             request.claim.spec.as_ref().and_then(|spec| spec.access_modes.clone()).unwrap_or_default();
-        // The kubelet passes only the first mode on.
+        // Put the most permissive mode first, since the kubelet passes only that mode to the driver.
         modes.sort_by_key(|mode| (mode == "ReadOnlyMany", mode != "ReadWriteMany"));
         let is_for_one_node = self.guards_claims && modes.first().is_some_and(|mode| mode == "ReadWriteOnce");
         let csi = CSIPersistentVolumeSource {
@@ -169,7 +169,7 @@ pub struct Volume {
 }
 
 impl Volume {
-    /// `None` for volumes of other drivers, for static ones, and for copies of ours under another name.
+    /// `None` for other drivers' volumes, static volumes, and renamed copies of this driver's volumes.
     pub fn of(object: &PersistentVolume, driver: &str) -> Option<Volume> {
         let (name, csi) = (object.name_any(), object.spec.as_ref()?.csi.as_ref()?);
         let (handle, path) =

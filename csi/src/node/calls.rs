@@ -1,5 +1,5 @@
-//! System calls that can wait for a mount. A child process makes them: a thread that waits for a dead worker cannot be killed,
-//! so this process would never end, and keep its locks from the successor that could answer.
+//! Runs system calls that can block on a mount in a child process. A thread that waits for a dead worker is
+//! unkillable: it would keep this process and its locks alive, so no successor could take the mount over.
 
 use rustix::fs::{Gid, Mode};
 use rustix::io::Errno;
@@ -91,7 +91,7 @@ pub async fn space(path: &Path) -> io::Result<(u64, u64)> {
     numbers.ok_or_else(|| io::Error::other("the call `space` has printed no numbers"))
 }
 
-/// Gives the top directory to a pod's `fsGroup`, unless it has a group already. New files inherit it.
+/// Gives the top directory to a pod's `fsGroup`, unless it has a group already. New files inherit the group.
 pub async fn apply_fs_group(path: &Path, group: u32) -> io::Result<()> {
     call("share", path, Some(group.to_string().as_ref())).await.map(drop)
 }

@@ -80,8 +80,8 @@ impl Keepers {
         Ok((record, receiver))
     }
 
-    /// Starts a keeper for each mount that has none in this process. Returns whether no other process owns a mount that
-    /// it could hand over.
+    /// Starts a keeper for each mount that has none in this process. Returns true once no hand-over from
+    /// another process is outstanding.
     pub fn inherit_all(self: &Arc<Self>) -> io::Result<bool> {
         let mut is_complete = true;
         for record in self.records.all()? {
@@ -175,7 +175,6 @@ impl RecordLock {
         }
     }
 
-    /// Whether the masters refuse the mount's credential.
     fn is_refused(&self) -> bool {
         let Ok(file) = client::read_client_file(&self.record.credential_file()) else { return false };
         let Ok(Some(credential)) = Credential::of(&file) else { return false };

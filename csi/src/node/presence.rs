@@ -1,5 +1,4 @@
-//! Which `node` processes run on this node. Each has an exclusive lock on a file, whose name is a higher number than those of
-//! the others that ran when it started.
+//! Tracks the running `node` processes. Each locks a numbered file, and a newer process has a higher number.
 
 use crate::records::{Lock, private_directory};
 use std::fs;

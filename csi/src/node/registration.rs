@@ -20,12 +20,12 @@ const PING: u8 = 6;
 const ACK: u8 = 1;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
-/// The default limit of a frame. The requests of a connection together may not be longer either.
+/// HTTP/2's default frame size limit. Also limits the total request data of a connection.
 const BYTES_MAX: usize = 16 * 1024;
 /// In HPACK (RFC 7541): entry 8 of the static table, `:status: 200`, and a header with a literal name and value.
 const RESPONSE_HEADERS: &[u8] = b"\x88\x00\x0ccontent-type\x10application/grpc";
 const RESPONSE_TRAILERS: &[u8] = b"\x00\x0bgrpc-status\x010";
-/// A message of gRPC follows a flag for compression and its length.
+/// Each gRPC message is preceded by a compression flag and a 4-byte length.
 const PREFIX_BYTES: usize = 5;
 
 #[derive(Message)]

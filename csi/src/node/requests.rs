@@ -19,7 +19,6 @@ pub struct Target {
     pub is_read_only: bool,
     /// Whether no other pod may have the volume meanwhile.
     pub is_single_pod: bool,
-    /// The pod's `fsGroup`.
     pub group: Option<u32>,
 }
 

@@ -23,7 +23,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub struct Staging {
     records: Records,
     keepers: Arc<Keepers>,
-    /// The paths at which an operation is in progress.
     busy: Mutex<BTreeSet<PathBuf>>,
 }
 
@@ -43,7 +42,7 @@ fn to_status(action: &str, path: &Path) -> impl FnOnce(io::Error) -> Status {
     }
 }
 
-/// The mount of a cluster that is on top at a path. This sends no request to it.
+/// The topmost mount at `path`, if it is a Cairn mount. Reads only `mountinfo`.
 fn mounted_at(path: &Path) -> Result<Option<MountEntry>, Status> {
     let entry = mount::fuse_mount_at(path).map_err(to_status("look for a mount at", path))?;
     Ok(entry.filter(|entry| entry.kind == "fuse.cairn"))
@@ -115,7 +114,7 @@ impl Staging {
         )))
     }
 
-    /// Replaces whatever is at the staging path. Earlier records stay until that has succeeded.
+    /// Replaces any mount at the staging path. Earlier records are retired only after the new mount works.
     async fn mount(&self, settings: &Settings, credential: &str) -> Result<Record, Status> {
         let point = &settings.point;
         detach_all(point).await?;
@@ -139,8 +138,8 @@ impl Staging {
         Err(Status::unavailable(format!("cannot mount volume {}: {why}", settings.volume)))
     }
 
-    /// Ends the mounts whose connection no living process has. The kernel does that too, unless a dead worker waits for a page
-    /// of its own mount: then it keeps the connection, and programs would hang for ever.
+    /// Aborts the mounts whose connection no living process holds. The kernel fails to abort a connection
+    /// whose dead worker still waits for a page of its own mount, and programs would hang for ever.
     pub async fn end_lost_mounts(&self) -> anyhow::Result<()> {
         for record in self.records.all()?.iter().filter(|record| !record.has_ended() && record.is_lost()) {
             let point = record.settings()?.point;

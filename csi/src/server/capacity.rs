@@ -5,8 +5,8 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-/// Whether the limit applies. It does from the first time that the directory uses at most half of it, which a
-/// marker file records permanently.
+/// Whether to enforce `limit`. Once the directory uses at most half of the limit, a marker file enables the
+/// limit permanently.
 pub fn applies(dir: &Path, limit: u64) -> io::Result<bool> {
     let mark = dir.with_extension("limited");
     if mark.exists() {

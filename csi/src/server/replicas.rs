@@ -7,7 +7,7 @@ use anyhow::{Context, bail};
 use common::wire::client_master::{MasterReply, MasterRequest, Status};
 use futures::future::join_all;
 
-/// The answers of the masters; at least one. All are asked, since they may be restarting, too.
+/// The statuses of all masters that answer. Fails if none does.
 async fn statuses(server: &Server) -> anyhow::Result<Vec<Status>> {
     let masters = server.masters()?;
     let status = async |address: &String| {
@@ -34,7 +34,7 @@ pub async fn reason_to_wait(server: &Server, is_master: bool) -> anyhow::Result<
     })
 }
 
-/// Returns when no chunk lacks a replica. The kubelet shows an error in an event, and stops the server.
+/// Waits until no chunk lacks a replica. On an error, the kubelet records an event and stops the server.
 pub async fn wait(server: &Server) -> anyhow::Result<()> {
     while reason_to_wait(server, false).await?.is_some() {
         tokio::time::sleep(RETRY_DELAY).await;

@@ -1,5 +1,5 @@
 //! The stop hook and the startup probe of a server's pod. The leading master decides whether the cluster can spare the server.
-//! The server asks with its own certificate, so its pod needs no administrator's.
+//! The server asks with its own certificate, so its pod needs no admin credential.
 
 use super::{RETRY_DELAY, replicas};
 use anyhow::{Context, ensure};
@@ -45,7 +45,7 @@ struct StopIntent {
 }
 
 impl StopIntent {
-    /// The chart names the pod in the environment, since the kubelet expands no variables in the command of a hook.
+    /// Takes the pod's name from the environment, since the kubelet expands no variables in a hook's command.
     async fn read(api: &kube::Client) -> anyhow::Result<StopIntent> {
         let (name, uid) = (std::env::var("POD")?, std::env::var("POD_UID")?);
         let pod = Api::<Pod>::default_namespaced(api.clone()).get_opt(&name).await?;
@@ -103,7 +103,8 @@ impl Server {
         }
     }
 
-    /// Returns when the server may stop. After an error it stops, too, and the kubelet shows the error in an event.
+    /// Waits until the server may stop. On an error, the kubelet records an event and stops the server
+    /// anyway.
     pub async fn leave(&self, away_for: Duration) -> anyhow::Result<()> {
         let api = crate::api::connect().await;
         let (mut silent_since, mut last_line, mut last_api_line) = (None, String::new(), String::new());

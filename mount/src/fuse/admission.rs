@@ -28,8 +28,8 @@ pub enum ReplayPolicy {
 
 pub struct Admission {
     journal: Arc<Journal>,
-    /// Unrepeatable requests that earlier workers had started. The few that were already answered are never
-    /// removed.
+    /// Unrepeatable requests that earlier workers had started. An entry leaks if its worker died just after
+    /// the reply, since the kernel never resends that request.
     started: Mutex<HashMap<u64, Record>>,
     /// Whether to refuse all requests resent from earlier workers, because one of them may cause the crashes.
     refuses_resent: AtomicBool,
@@ -54,7 +54,7 @@ pub struct Ticket {
     _in_progress: Option<InProgress>,
 }
 
-/// No request is in progress or begins, until this is dropped.
+/// While this guard lives, no request is in progress, and new requests block.
 pub struct ClosedGate<'a>(&'a Admission);
 
 impl Drop for ClosedGate<'_> {

@@ -23,7 +23,7 @@ const READERS_MAX: usize = 16;
 const INLINE_BYTES_MAX: u32 = 128 * 1024;
 
 thread_local! {
-    /// The read buffer of each thread. It is kept, since new pages cost more than the copy itself.
+    /// Reused across reads, since faulting in new pages costs more than copying the data.
     static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(vec![]) };
 }
 
@@ -105,7 +105,7 @@ impl ReadDispatcher {
     /// Asks a server where the data is on a local disk, and reads it there if possible. Otherwise servers
     /// send the data.
     async fn locate_and_read(self: Arc<ReadDispatcher>, wanted: ReadRequest, reply: PendingReply) {
-        // For small reads the client library asks for the location itself, after the first one.
+        // For small reads, the client library looks up the location itself after the first read.
         let is_large = wanted.size as usize >= LARGE_BYTES;
         if is_large {
             let mount = self.mount.clone();

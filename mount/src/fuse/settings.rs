@@ -6,7 +6,7 @@ use fuser::{FopenFlags, InitFlags, KernelConfig};
 #[derive(Clone, Copy)]
 pub struct Settings {
     cache: Cache,
-    /// Whether the kernel manages locks, since they hold only among programs of this machine.
+    /// Whether file locks are local to this machine, and so left to the kernel.
     local_locks: bool,
     /// Whether the kernel invalidates cached pages when a write bypasses them (`FOPEN_DIRECT_IO`): since Linux 6.6.
     direct_io_invalidates: bool,
@@ -52,21 +52,21 @@ impl Settings {
 
     /// The flags of a handle for a file that exists already.
     pub fn open_flags(&self, flags: i32) -> FopenFlags {
-        // A handle that can only read has nothing to flush at its close, but the close also releases locks.
+        // A read-only handle has no data to flush. It needs `flush` only to release cluster-wide locks.
         let only_reads = flags & libc::O_ACCMODE == libc::O_RDONLY && self.local_locks;
         self.page_flags(flags, false)
             | if only_reads { FopenFlags::FOPEN_NOFLUSH } else { FopenFlags::empty() }
     }
 
-    /// The page cache flags of a new handle. The kernel keeps cached pages, since the mount invalidates stale ones. These handles bypass the cache:
+    /// The page cache flags of a new handle. The kernel keeps cached pages, since the mount invalidates stale
+    /// ones. These handles bypass the cache:
     ///
-    /// - Appends. With the cache, the kernel would send two requests for a record that begins within a page
-    ///   that is not cached, and others could append between them. It would also cache the record at what it
-    ///   believes to be the end of the file.
-    /// - Handles that create a file, and can only write: the kernel needs no copy of their data. With other files,
-    ///   a page that a program changes through a mapping could undo such a write.
-    /// - Writes with `O_DIRECT`. Without this flag, the kernel truncates the file when a synchronous write behind
-    ///   the end fails: to the length that it knows, which removes what others have appended.
+    /// - Appends. The kernel would split a record that begins in an uncached page into two requests, and
+    ///   other clients could append in between. It would also cache the record at a stale end of file.
+    /// - Write-only handles that create their file, whose data the kernel need not cache. An existing file
+    ///   could have a dirty mapped page, whose write-back would undo a direct write.
+    /// - Writes with `O_DIRECT`. Without `FOPEN_DIRECT_IO`, a failed synchronous write beyond the end makes
+    ///   the kernel truncate the file to its cached length, which removes other clients' appends.
     pub fn page_flags(&self, flags: i32, is_new: bool) -> FopenFlags {
         let (mode, drops) = (flags & libc::O_ACCMODE, self.direct_io_invalidates);
         let is_direct = flags & libc::O_APPEND != 0

@@ -11,8 +11,7 @@ use tokio::task::JoinHandle;
 
 /// How many bytes are requested while a file is opened.
 pub const PREFETCH_BYTES: u32 = 64 * 1024;
-/// Maximum number of prefetched reads; the oldest is evicted. Each holds a buffer of up to 256 KiB, so they
-/// take 16 MiB at most.
+/// Each read holds a buffer of up to 256 KiB, so all take 16 MiB at most. The oldest is evicted.
 const READS_MAX: usize = 64;
 
 pub enum FirstRead {

@@ -92,8 +92,8 @@ impl Losses {
         state.files.insert(file, loss);
     }
 
-    /// Records that the file's programs use no locks. They cannot notice that one of them has exited, and
-    /// that their caches are stale.
+    /// Records that programs may still cache the lost data: they use no locks, so they cannot notice that the
+    /// writer has exited.
     pub fn set_may_be_cached(&self, file: FileId) {
         self.state.lock().files.get_mut(&file).into_iter().for_each(|loss| loss.add_flags(MAY_BE_CACHED));
     }
@@ -150,8 +150,8 @@ impl Losses {
         self.state.lock().handles.remove(&handle);
     }
 
-    /// Takes the error that `fsync` must return for a handle. `failure` is the error of a handle that fails
-    /// in any case.
+    /// Takes the error that `fsync` must return for a handle. `failure`, if set, takes precedence over the
+    /// stored error.
     pub fn take_error(&self, file: FileId, handle: u64, failure: Option<Errno>) -> Option<ErrorReport> {
         let mut state = self.state.lock();
         let (unreported, record) = state.handles.remove(&handle).unzip();

@@ -20,8 +20,8 @@ fn decode_error(word: u64) -> Option<Error> {
 }
 
 impl Handles {
-    /// Puts the errors of writes into the journal that handles have not returned yet. Each stays there until the next call, so
-    /// after a crash a handle can return it twice.
+    /// Saves each handle's unreported write error in the journal. Only the next call clears a saved error, so
+    /// a handle may report it again after a crash.
     pub fn record_errors(&self) {
         for open in self.table().values() {
             for handle in open.handles.values() {
@@ -30,7 +30,7 @@ impl Handles {
         }
     }
 
-    /// Restores the previous worker's handles, and returns them. `open` gets a file and the size of its chunks.
+    /// Restores and returns the previous worker's handles. `open` is called with a file id and chunk size.
     pub fn resume(
         &self,
         inherited: &mut Inherited,

@@ -1,7 +1,7 @@
-//! Small files that were read before a program has opened them. `client::ReadAhead` decides which.
+//! Prefetches small files before a program opens them. `client::ReadAhead` chooses the files.
 //!
-//! Only sealed files are read. Their data is valid as long as their times and length are, which is also the rule for the
-//! kernel's pages. These are taken before the read, so a write in between makes the data useless, not wrong.
+//! Only sealed files are prefetched. Like the kernel's pages, the data is valid while the file's times and
+//! length are unchanged. Both are recorded before the read, so a concurrent write invalidates the data.
 
 use crate::handles::early_reads::{FirstRead, PREFETCH_BYTES, Version, version};
 use bytes::Bytes;
@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use std::collections::VecDeque;
 use tokio::task::JoinHandle;
 
-/// Maximum number of prefetched files; the oldest is evicted. They take 32 MiB at most.
+/// The files take 32 MiB at most. The oldest is evicted.
 const FILES_MAX: usize = 512;
 
 struct Read {

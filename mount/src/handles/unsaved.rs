@@ -17,7 +17,6 @@ pub struct DirtyMark {
 struct State {
     /// `None` stands for `Unsaved::Nothing`.
     mark: Option<(Unsaved, Record)>,
-    /// Changes in progress.
     changes: u32,
 }
 

@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicU64;
 
 pub type Slot = [AtomicU64; 8];
 
-/// Maps slots that the file has already. They stay mapped until the process ends.
+/// Maps `slots` slots until the process exits. The file must already be long enough.
 pub fn map(file: &File, offset: u64, slots: usize) -> io::Result<&'static [Slot]> {
     let (bytes, access) = (slots * size_of::<Slot>(), ProtFlags::READ | ProtFlags::WRITE);
     #[expect(unsafe_code, reason = "there is no safe way to share memory with a later process")]

@@ -25,17 +25,17 @@ impl Mounted {
         self.unmounter.unmount()
     }
 
-    /// Ends the mount when written data is saved, although programs have files open.
+    /// Flushes written data and ends the mount, even if programs have files open.
     pub fn stop(&self) {
         let _ = self.events.send(Event::Stop);
     }
 }
 
-/// Starts a worker that mounts, and keeps the mount until it ends. Calls `mounted` when the first worker serves. Must be called on the
-/// main thread. The program in the plan must be that of this process, or an upgrade of it.
+/// Starts a worker that mounts, and keeps the mount until it ends. Calls `mounted` when the first worker
+/// serves. Must be called on the main thread. `config.program` must be this executable or an upgrade of it.
 ///
 /// # Errors
-/// The first worker cannot mount, the last one cannot save everything, or none can serve any more.
+/// The first worker cannot mount, the last worker cannot flush, or no worker can serve any more.
 pub fn keep(config: KeeperConfig, mounted: impl FnOnce(Mounted)) -> io::Result<()> {
     let (events, received) = channel();
     let point = config.point.clone();

@@ -1,8 +1,8 @@
-//! The socket by which `cairn mount --restart` reaches a keeper. Only root and the user who has mounted are served.
+//! The socket by which `cairn mount --restart` reaches a keeper. Only root and the mount's owner are served.
 //!
-//! It has an abstract name, so that nothing is left behind. Anybody can take such a name, so it has a part that nobody can
-//! guess. The command finds it in `/proc/net/unix`, and checks who listens. It sends `RESTART`, and the keeper answers with `DONE`
-//! and the path of the program, or with `FAILED` and the reason.
+//! The socket has an abstract name, so no file is left behind. Any user can bind such a name, so it ends in
+//! an unpredictable suffix. The command finds the name in `/proc/net/unix`, checks the listener's uid, and
+//! sends `RESTART`. The keeper answers `DONE` with the executable's path, or `FAILED` with the reason.
 
 use crate::kernel;
 use nix::sys::socket::{UnixCredentials, getsockopt, sockopt};

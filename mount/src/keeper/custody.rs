@@ -60,8 +60,9 @@ pub enum ExitReason {
 
 /// Mutual exclusion among the keepers of one mount, and callbacks to a keeper's caller.
 pub trait MountLock {
-    /// Tries to become the only keeper of an existing mount. With `is_ready`, a worker is waiting, so the present keeper should
-    /// leave. This is called until it returns true. No other keeper may acquire the mount before this one has returned.
+    /// Tries to become the only keeper of an existing mount; polled until it returns true. `is_ready` means
+    /// that a new worker waits, so the current owner should hand over. The lock must stay held until
+    /// `keep_with_lock` returns.
     fn acquire(&mut self, is_ready: bool) -> bool;
 
     /// Called when this keeper has created or acquired the mount. `connection` is `None` if the kernel does

@@ -173,7 +173,7 @@ impl WorkerProcess {
     }
 }
 
-/// The last worker of another keeper, which must have had the same `/proc`.
+/// The last worker of another keeper. Both keepers must see the same `/proc`.
 pub struct ForeignWorker {
     identity: [u64; 2],
     stuck_since: Option<Instant>,

@@ -1,8 +1,8 @@
-//! Aborts the connection to the kernel when its keeper has ended, however it has ended.
+//! Aborts the FUSE connection when the keeper exits for any reason.
 //!
-//! The kernel does that by itself when the last descriptor closes. But a killed worker can be unable to end: one of its threads
-//! waits for a page whose read nobody will answer any more (`kernel::isolation`). Programs would wait with it. Only a process that
-//! is still alive can end this. It is a shell, so that `killall cairn` spares it.
+//! Normally the kernel aborts it when the last descriptor closes. But a killed worker cannot exit while one
+//! of its threads waits for a page that nobody will supply (`kernel::isolation`), and programs would hang. So
+//! a separate process aborts the connection: a shell, which `killall cairn` spares.
 
 use rustix::fs::{Mode, OFlags};
 use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags};

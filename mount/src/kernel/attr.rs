@@ -36,8 +36,8 @@ impl KernelAttr {
         KernelAttr { age, ..self }
     }
 
-    /// Chooses what keeps these attributes valid in the kernel's cache. Cache leases do not cover a delegated
-    /// directory; the delegation does, if it was held since before the request.
+    /// Adjusts how the kernel may cache these attributes. With `was_delegated`, the mount has held the
+    /// directory's delegation since before the request, and that delegation replaces the cache lease.
     pub fn with_delegation(self, was_delegated: bool) -> KernelAttr {
         match self.read_ns {
             _ if was_delegated => KernelAttr { read_ns: 0, ..self },
@@ -118,9 +118,8 @@ pub fn times(attr: &Attr) -> (i64, i64) {
     (attr.mtime_ns, attr.ctime_ns)
 }
 
-/// The reported number of 512-byte blocks, never fewer than the file uses. A hole counts as one chunk,
-/// however long it is. Programs that copy a sparse file only look for its holes if it has fewer blocks than
-/// its length needs.
+/// The number of 512-byte blocks to report: an upper bound, in which each hole counts as one chunk. Copy
+/// programs look for holes only if a file has fewer blocks than its length implies.
 fn blocks(attr: &Attr) -> u64 {
     // Close to a quota, the last chunk can have a smaller maximum length than those before it.
     let is_short = !attr.chunk_bytes.is_multiple_of(CHUNK_BYTES_UNIT);

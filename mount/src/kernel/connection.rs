@@ -1,6 +1,5 @@
-//! The connection to the kernel, which outlives each worker. The library fuser knows only sessions that begin with the
-//! kernel's first request, `INIT`. So each worker plays that request to its session through a socket, and then puts the real
-//! connection in the socket's place.
+//! The FUSE connection, which outlives each worker. A fuser session must begin with the kernel's `INIT`
+//! request. So each worker replays that request through a socket, then swaps in the real connection.
 
 use fuser::{Config, Filesystem, InitFlags, KernelConfig, Session};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -23,7 +22,7 @@ const INIT_BYTES: usize = 64;
 const LAST_REQUEST_WITHIN: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
 const REFUSED_MAX: usize = 100_000;
 
-/// The id of a request, the same each time that it is sent, and whether it was sent before.
+/// The request's id without `RESENT`, and whether that flag was set.
 pub fn request_id(request: &fuser::Request) -> (u64, bool) {
     let id = request.request_id().0;
     (id & !RESENT, id & RESENT != 0)
@@ -139,8 +138,7 @@ impl Device {
         refused.or_else(|error| if self.has_ended() { Ok(()) } else { Err(error) })
     }
 
-    /// Answers the requests for which programs wait with `EIO`, while no worker serves. Those that release a handle stay for the
-    /// next worker.
+    /// Fails queued requests with `EIO` while no worker serves. Requests that release a handle stay queued.
     pub fn refuse_waiting(&self) -> io::Result<()> {
         // Do not wait for further requests: a busy program could keep the keeper here for ever.
         let refused = self.refuse_all(&RELEASE_OPCODES, &Timespec::default());

@@ -25,8 +25,8 @@ impl From<Errno> for fuser::Errno {
     }
 }
 
-/// Whether a link or rename was refused because the file would have names under two quotas. Masters mark this
-/// case only by its text, since earlier clients could not decode a new code.
+/// Whether a link or rename was refused because the file would have names under two quotas. Only the
+/// refusal's text marks this case, since earlier clients could not decode a new code.
 fn crosses_quotas(refusal: &Refusal) -> bool {
     *refusal == Refusal::of_separate_quotas()
 }

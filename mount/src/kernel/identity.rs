@@ -8,7 +8,7 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-/// The extended attribute that contains the identity. Each inode has it, but none lists it, so that no program copies it.
+/// Every inode has this extended attribute. `listxattr` omits it, so that no program copies it.
 pub(crate) const IDENTITY_XATTR: &str = "system.cairn.mount";
 /// Linux's limit on the value of an extended attribute.
 const VALUE_BYTES_MAX: usize = 64 * 1024;

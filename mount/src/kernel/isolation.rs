@@ -1,9 +1,10 @@
-//! Sends the notifications that can block, from threads that do not keep the connection alive.
+//! Sends blocking notifications from threads that do not keep the connection alive.
 //!
-//! A notification can wait for the lock of a page or a directory, whose holder waits for an answer of this mount. No signal ends
-//! that wait, and a killed process closes its descriptors only with its last thread. So if the keeper is killed, too, nothing
-//! would ever fail that request. Therefore such a thread has a table of descriptors of its own, with only a clone of the
-//! connection. The original closes with the other threads, and the kernel fails the requests that were read from it.
+//! A notification can wait uninterruptibly for a page or directory lock, whose holder waits for a reply from
+//! this mount. A killed process keeps its descriptors until its last thread exits, so without a keeper both
+//! would wait for ever. Therefore each notifier thread has a private descriptor table with only a clone of
+//! the connection. The original descriptor closes when the other threads exit, and the kernel then fails the
+//! requests that were read from it.
 
 use parking_lot::Mutex;
 use std::fs::File;
@@ -13,7 +14,6 @@ use std::sync::mpsc::{Sender, channel};
 
 /// `FUSE_DEV_IOC_CLONE`
 const CLONE_IOCTL: rustix::ioctl::Opcode = rustix::ioctl::opcode::read::<u32>(229, 0);
-/// Maximum number of idle notifier threads. Further ones exit.
 const IDLE_MAX: usize = 8;
 
 type Job = Box<dyn FnOnce() + Send>;
@@ -35,7 +35,7 @@ impl Isolation {
         Isolation { session_fd, clone: clone.ok(), idle: Mutex::default() }
     }
 
-    /// Blocks until `notify` has run. It may use no descriptor but that of the session.
+    /// Runs `notify` on an isolated thread, and waits. `notify` may use only the session's descriptor.
     pub fn run(&self, notify: impl Fn() -> io::Result<()> + Send + 'static) -> io::Result<()> {
         let idle = self.idle.lock().pop();
         let Some(thread) = idle.or_else(|| self.start_thread()) else { return notify() };
@@ -78,12 +78,12 @@ fn clone_of(connection: RawFd) -> io::Result<File> {
     if done < 0 { Err(io::Error::last_os_error()) } else { Ok(clone) }
 }
 
-/// Gives this thread a table of descriptors with `clone` under `session_fd`, and otherwise only standard error.
+/// Gives this thread a private descriptor table with only standard error, and `clone` as `session_fd`.
 #[expect(unsafe_code, reason = "the standard library knows only one table of descriptors")]
 fn keep_only(clone: RawFd, session_fd: RawFd) -> io::Result<()> {
     let check = |done: i64| if done < 0 { Err(io::Error::last_os_error()) } else { Ok(()) };
-    // SAFETY: the flag copies the table first, so no other thread loses a descriptor. This one owns none, and its jobs use only
-    // `session_fd`.
+    // SAFETY: `CLOSE_RANGE_UNSHARE` copies the table first, so no other thread loses a descriptor. This
+    // thread owns no descriptors, and its jobs use only `session_fd`.
     let close = |first: RawFd, last: RawFd| unsafe {
         libc::syscall(libc::SYS_close_range, first, last, libc::CLOSE_RANGE_UNSHARE)
     };

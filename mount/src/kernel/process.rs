@@ -11,8 +11,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
-/// Interval at which the signals of a waiting program are polled, from the second tick on. Most requests
-/// finish sooner.
+/// Polling starts at the second tick, since most requests finish sooner.
 const TICK: Duration = Duration::from_millis(100);
 /// How long the exit of a killed program waits for each file with unflushed data. The flush usually finishes
 /// by then, so other machines see the data.
@@ -36,7 +35,7 @@ const SYSCALL_READ_ATTEMPTS: u32 = 40;
 /// Pause between two attempts to read a thread's system call.
 const SYSCALL_READ_INTERVAL: Duration = Duration::from_micros(50);
 
-/// A thread of a program; 0 if it is in another PID namespace than the mount.
+/// The id of the calling thread; 0 if the thread is outside the mount's PID namespace.
 #[derive(Clone, Copy, Debug)]
 pub struct CallingProcess(pub u32);
 
@@ -49,8 +48,8 @@ fn is_proc_ours() -> bool {
     })
 }
 
-/// The number of the system call in a line of `/proc/PID/syscall`, which ends with the stack pointer and the program counter.
-/// A thread of io_uring has no stack, and shows a call of the thread that started it. A 32-bit program has other numbers.
+/// Parses a line of `/proc/PID/syscall`. Returns `None` if the stack pointer (the second last field) fits
+/// into 32 bits: an io_uring thread shows its creator's call, and a 32-bit program numbers calls differently.
 fn native_call(line: &str) -> Option<i64> {
     let mut words = line.split_whitespace();
     let number = words.next()?.parse().ok()?;
@@ -189,7 +188,7 @@ impl<T: Send + 'static> RunningRequest<T> {
     }
 }
 
-/// Wakes all waiting requests every `TICK`. A timer for each request would wake a thread for each.
+/// One shared timer for all waiting requests, since separate timers would each wake a thread.
 struct Ticks {
     is_running: AtomicBool,
     /// Whether any request has waited since the last tick.
@@ -291,7 +290,7 @@ async fn abandoned() {
     }
 }
 
-/// Fails if the program that made the request was killed. Other programs may have changed the file since.
+/// Fails if the calling program was killed, since its change could now overwrite later changes.
 pub fn check_not_killed() -> Outcome<()> {
     let is_abandoned = REQUEST.try_with(|request| request.is_abandoned.load(Ordering::Acquire));
     if is_abandoned.unwrap_or(false) { Err(Errno::EINTR) } else { Ok(()) }

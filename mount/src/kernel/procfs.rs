@@ -6,7 +6,6 @@ pub struct ProcessStat {
     pub is_dead: bool,
     pub parent: u32,
     pub flags: u64,
-    /// The start time, in clock ticks since boot.
     pub started: u64,
     pub is_thread: bool,
 }

@@ -11,10 +11,11 @@ fn id_of([low, high]: [u64; 2]) -> ClientId {
 }
 
 impl Locks {
-    /// Makes the stores refuse the writes that the last worker may still have on their way, and chooses the ids for this worker's writes. Call it before the first write, and before `resume`.
+    /// Fences the previous worker's writes in flight, and chooses this worker's writer ids. Call this before
+    /// the first write, and before `resume`.
     ///
     /// # Errors
-    /// The masters do not answer. Nothing has left the journal then.
+    /// The masters do not answer. The journal is then unchanged.
     pub async fn fence_last_worker(
         self: &Arc<Self>,
         journal: &Arc<Journal>,
@@ -29,7 +30,7 @@ impl Locks {
                 self.client.fence_writes(*ids).await?;
             }
         }
-        // Derive the writer ids from the lease holder, since only such ids are fenced along with it.
+        // Derive the writer ids from the lease holder, so that fencing the holder also fences these writes.
         let holder = inherited.peek(Kind::Lease).pop().map(id_of);
         let ids = holder.map(|holder| {
             let last = earlier.iter().filter(|ids| ids.are_under(holder)).max();

@@ -52,7 +52,7 @@ pub struct LockTable {
     state: Mutex<State>,
     /// Notified when locks are released or lost.
     changed: Notify,
-    /// Whether there has been any lock. If not, no handle can have lost one.
+    /// Whether any lock was ever requested. If not, checks can skip the mutex.
     used: AtomicBool,
 }
 
@@ -88,8 +88,8 @@ struct FileLocks {
 /// The locks of one owner in a file.
 #[derive(Default)]
 struct OwnerLocks {
-    /// Each range belongs to the handle through which it was locked last. The owner of a `flock` lock, or of one of an open file
-    /// description, is an address in the kernel. A new open file can get it before the mount has released the old handle.
+    /// The ranges, keyed by the handle that last locked them. The owner alone is ambiguous for `flock` and
+    /// OFD locks: it is a kernel address, which a new file can reuse before the old handle is released.
     ranges: BTreeMap<u64, LockRanges>,
     pid: u32,
     record: Option<Record>,

@@ -100,8 +100,7 @@ impl Mount {
         Ok(())
     }
 
-    /// Truncates a file. A program that has it open will mostly write to it again, as after `O_TRUNC`, which
-    /// the kernel sends after the open.
+    /// Truncates a file. An open file is expected to be written next, as after `O_TRUNC`.
     async fn truncate_file(&self, id: FileId, length: u64) -> Outcome<ExactStat> {
         self.handles.early_reads().forget(id);
         self.forget_contents(id);

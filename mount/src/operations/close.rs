@@ -40,9 +40,8 @@ impl Mount {
         })
     }
 
-    /// Releases a handle after its last descriptor and mapping are gone. If this returns a future, that
-    /// future closes the handle. No program sees the result, so it must not consume an error that another
-    /// program needs.
+    /// Releases a handle after its last descriptor and mapping are gone. The returned future, if any, closes
+    /// the handle. No program sees the result, so write errors stay unreported.
     pub fn release(
         self: &Arc<Self>,
         id: FileId,
@@ -103,8 +102,7 @@ impl Mount {
             .is_ok_and(|file| file.is_clean_for(known) && self.pending.new_files().try_end(file.file()))
     }
 
-    /// Makes everything durable that was written to a file, and its deferred attributes. Returns an error of
-    /// earlier writes, unless `known` covers it.
+    /// Makes a file's data and deferred attributes durable. Fails on write errors other than `known`.
     async fn sync_for(&self, id: FileId, known: KnownErrors) -> Outcome<Arc<OpenFile>> {
         let file = self.open_file(id)?;
         let (synced, had_deferred) =
@@ -137,8 +135,7 @@ impl Mount {
         synced.map(drop).inspect_err(|_| self.handles.mark_errors_known(id, handle.0))
     }
 
-    /// Makes everything durable that was written through the file. `close` returns errors of earlier writes,
-    /// unless `known` covers them.
+    /// Syncs a file for `close`, and reports its writes to the masters. Ignores the `known` write errors.
     async fn flush(&self, id: FileId, known: KnownErrors) -> Outcome<()> {
         let file = self.sync_for(id, known).await?;
         // With write-behind, a large new file has its name when `close` returns.

@@ -22,7 +22,7 @@ const SAME_SYSCALL_WITHIN: Duration = Duration::from_secs(1);
 /// Maximum number of remembered threads. With more, all are forgotten.
 const THREADS_MAX: usize = 1024;
 
-/// Threads that were to create a file which existed already, and when they got `ESTALE` to open it instead.
+/// When each thread last got `ESTALE` for trying to create an existing file.
 #[derive(Default)]
 pub struct CreateRetries(Mutex<HashMap<u32, Instant>>);
 

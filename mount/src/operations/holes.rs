@@ -1,6 +1,5 @@
-//! Finds data and holes of a file. Programs that copy sparse files leave out what `lseek` calls a hole. But
-//! the kernel asks without writing back the pages that programs have changed through mappings, and these are
-//! data.
+//! Implements `SEEK_DATA` and `SEEK_HOLE`. The kernel does not write back dirty mapped pages first, so the
+//! mount must: otherwise a copy program would skip these pages as a hole.
 
 use crate::kernel::{Errno, Outcome};
 use crate::operations::Mount;

@@ -19,8 +19,8 @@ const LAST_BYTE_TIMEOUT: Duration = Duration::from_secs(1);
 const REVALIDATE_EVERY: Duration = Duration::from_millis(500);
 
 impl Mount {
-    /// Refetches a file's state until its view accepts the length, for `open` or a lock. Also returns when
-    /// that state was requested. `seen` was requested at `began`.
+    /// Refetches `seen`, which was requested at `began`, until the file's view accepts the length. Returns
+    /// the accepted state and the time of its request.
     pub(super) async fn consistent_stat(
         &self,
         began: Time,
@@ -45,8 +45,8 @@ impl Mount {
         }
     }
 
-    /// Refreshes the kernel's cache, so that programs see this state of an open file or a later one. With
-    /// `adds_writer`, then registers a writable handle.
+    /// Refreshes the kernel's cache of an open file to `seen` or newer. Then counts a writable handle if
+    /// `adds_writer` is set.
     pub(super) async fn refresh_version(&self, seen: &ExactStat, requested_at: Time, adds_writer: bool) {
         let version =
             seen.version().map(|times| Version { times, length: seen.attr.length, serial: seen.serial });

@@ -13,9 +13,8 @@ use futures::stream::{self, StreamExt};
 use std::time::{Duration, Instant};
 use tokio::time::timeout_at;
 
-/// Maximum of concurrent length requests for the entries of a listing.
 const LENGTHS_AT_ONCE: usize = 64;
-/// How long a listing waits for file lengths. After that, the kernel requests the attributes that it needs.
+/// After this timeout, entries are sent with inexact attributes, which the kernel does not cache.
 const LENGTHS_WAIT: Duration = Duration::from_millis(200);
 
 impl Mount {

@@ -116,8 +116,8 @@ impl Mount {
         let requested_at = Instant::now();
         let known = self.client.look_up(directory, name).await?;
         let (known, requested_at) = self.with_own_attrs(known, requested_at).await?;
-        // The kernel holds the lock of the directory, which can block other clients' changes. So this does not wait long
-        // for chunkservers: the kernel asks again for attributes that it needs.
+        // The kernel holds the directory's lock, which can block other clients' changes. So wait only briefly
+        // for the length: the kernel sends `getattr` if it needs exact attributes.
         let (attr, mut known) = (known.attr.clone(), known);
         let may_be_recent = self.cache != Cache::Strict && self.handles.get(attr.file).is_none();
         let exact = async {
@@ -147,8 +147,8 @@ impl Mount {
             Found::Attr(attr) => return Ok(Some(KernelAttr::exact(attr, 0))),
             Found::Absent => return Err(Errno::ENOENT),
             Found::Inode(inode) => {
-                // Removing or renaming needs only the name, so the listed attributes suffice. But they must
-                // not replace newer ones in the kernel, which would invalidate its pages.
+                // Unlink and rename need only the name, so the listed attributes suffice, unless the kernel
+                // has newer attributes: older ones would make it drop the file's pages.
                 let listed = self.pending.listed_attr(inode);
                 let is_new = |attr: &Attr| {
                     !self.view.recent_names().has_newer(attr) && self.handles.get(inode).is_none()

@@ -70,8 +70,8 @@ impl Mount {
             self.pending.avoid_delegation_if_unknown(place.0, &removed);
             removed?;
         }
-        // Otherwise the name would have to be invalidated when the delegation is returned. If
-        // that happens while a program removes the directory, the kernel holds its lock.
+        // Forget the name now. Otherwise returning the delegation would invalidate it, and could block on the
+        // directory's lock, which the kernel holds during `rmdir`.
         if check_not_killed().is_ok() {
             self.view.on_removed(place);
         }

@@ -91,7 +91,7 @@ impl Mount {
             && self.view.inodes().view(file, |view| view.has_pages()) != Some(true)
     }
 
-    /// The data of a small file that a program opens, if it was read ahead. Also reads those that will probably follow.
+    /// Takes the prefetched data of a small file, and prefetches the files likely to be opened next.
     fn read_ahead(&self, attr: &Attr) -> Option<FirstRead> {
         let (directory, _) = self.view.recent_names().last_name(attr.file)?;
         self.handles.small_files().on_open(&self.client, directory, attr, |file| self.is_unread(file))

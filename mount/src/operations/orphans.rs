@@ -11,10 +11,9 @@ use common::FileId;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Interval between the requests that keep deleted files. Without one for `ORPHAN_UNEXTENDED_FULL_MS`, the masters
-/// delete them when a writer waits for space.
+/// When space is short, the masters delete orphans that were not extended for `ORPHAN_UNEXTENDED_FULL_MS`.
 const EXTEND_EVERY: Duration = Duration::from_millis(common::limits::ORPHAN_UNEXTENDED_FULL_MS / 4);
-/// In each interval, the masters are asked about at most this many files with a name. The kernel can know millions.
+/// Limits the named files that are checked for deletion per interval. The kernel can cache millions.
 const CHECKED_MAX: usize = 10_000;
 
 impl Mount {

@@ -34,7 +34,7 @@ impl Mount {
         if self.cache == Cache::Strict {
             file.revalidate(None).await;
         }
-        // A read at the end asks the masters whether the file has grown, and they may not know a delegated one yet.
+        // Answer a read at the end locally: the masters may not know a delegated file yet.
         if self.pending.delegated_attr(id).await?.is_some_and(|attr| offset >= attr.length)
             && offset >= file.length().await?
         {

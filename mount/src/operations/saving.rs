@@ -42,8 +42,8 @@ impl Mount {
         mark.lower_mark(|| if self.has_unsent(id) { Unsaved::Data } else { file.unsaved(known) })
     }
 
-    /// Like `lower_mark`, but waits for a file that is merely locked, for example by its flush timer. Otherwise a crash right after `fsync` would
-    /// count as a loss.
+    /// Like `lower_mark`, but waits if another task, such as the flush timer, holds the file's mutex.
+    /// Otherwise a crash right after `fsync` would count as a loss.
     pub(super) async fn lower_mark_after_sync(&self, id: FileId) {
         let known = KnownErrors::default();
         if self.lower_mark_ignoring(id, known)

@@ -1,4 +1,4 @@
-//! The size and the free space that statfs(2) reports. They depend on the quotas and the label of the directory that is asked.
+//! Computes the size and free space for statfs(2) from the directory's quotas and label.
 
 use crate::kernel::Outcome;
 use crate::operations::Mount;

@@ -13,7 +13,7 @@ impl Mount {
     /// Takes over what earlier workers have left in the journal.
     ///
     /// # Errors
-    /// The masters do not answer. Nothing has left the journal then.
+    /// The masters do not answer. The journal is then unchanged.
     pub async fn resume(&self, journal: &Arc<Journal>, inherited: &mut Inherited) -> client::Result<()> {
         // Fence the previous worker: its late request could give back a claim that this worker has
         // reacquired.
@@ -65,12 +65,12 @@ impl Mount {
         }
     }
 
-    /// Closes a handle that an earlier worker has opened, and the kernel has not got.
+    /// Closes a handle whose worker died before replying to the `open`.
     pub fn close_unanswered(&self, handle: FileHandle) {
         self.handles.file_of(handle.0).inspect(|file| self.close(*file, handle));
     }
 
-    /// Sends all that programs have changed so far. Errors of writes stay with their files.
+    /// Flushes all changes so far. Write errors stay pending for each file's `fsync`.
     ///
     /// # Errors
     /// Servers do not answer.

@@ -209,7 +209,7 @@ impl Mount {
         // always has its own result.
         let others = if appends { KnownErrors::ALL } else { file.known_errors() };
         let len = if appends {
-            // The handle's lock can have been lost while this waited.
+            // The handle may have lost its file lock during the waits above.
             self.check_handle(id, handle)?;
             file.append(data).await.map(|_| data.len())?
         } else {
@@ -236,7 +236,7 @@ impl Mount {
                 Err(_) if done > 0 && !is_write_back => break,
                 Err(error) => return Err(error.into()),
             };
-            // The handle's lock can have been lost while this waited.
+            // The handle may have lost its file lock during the wait for space.
             self.check_handle(id, handle)?;
             match flags & libc::O_DIRECT {
                 0 => file.write(at, part).await?,
@@ -276,7 +276,8 @@ impl Mount {
             return Ok(0);
         }
         if !at.is_multiple_of(PAGE_BYTES_MAX) && self.handles.can_be_mapped(to) {
-            // The kernel would discard the whole first page afterwards, with what a program has changed through a mapping.
+            // The kernel would discard the partly copied first page, including changes made through a
+            // mapping.
             return Ok(0);
         }
         self.forget_contents(to);

@@ -54,8 +54,8 @@ impl Mount {
         }
     }
 
-    /// Sets an extended attribute, or removes it. `exists` requires that it exists already, or that it does
-    /// not.
+    /// Sets an extended attribute, or removes it if `value` is `None`. `exists` is a precondition:
+    /// `Some(true)` for `XATTR_REPLACE`, `Some(false)` for `XATTR_CREATE`.
     async fn change_xattr(
         &self,
         id: FileId,
@@ -100,8 +100,8 @@ impl Mount {
         self.set_attr(id, None, changes, true, thread).await.map(drop)
     }
 
-    /// `cp -a` and `rsync -A` give each new file an access control list that says no more than permission bits. Changes
-    /// the mode instead, which can be deferred. Returns `false` if the masters have to take the list.
+    /// Applies an ACL that only repeats permission bits as a change of mode, which can be deferred. `cp -a`
+    /// and `rsync -A` set such an ACL on each file. Returns `false` if the ACL must go to the masters.
     async fn set_mode_for_acl(&self, id: FileId, name: &[u8], value: &[u8], thread: u32) -> Outcome<bool> {
         let has_none = name == ACL_XATTRS[0] && self.view.inodes().lacks_acl(id, name);
         let Some(acl) = Acl::parse(value).filter(|acl| has_none && !acl.names_others()) else {

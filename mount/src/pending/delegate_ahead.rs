@@ -15,7 +15,6 @@ const SEEN_MAX: usize = 4096;
 /// Tracks recent delegation requests to predict the next ones.
 #[derive(Default)]
 pub struct DelegationPredictor {
-    /// How many requests followed each other closely.
     count: u32,
     last: Option<Instant>,
     /// Directories that the kernel has found.
@@ -30,7 +29,6 @@ struct SeenDirectory {
 /// The delegations to prefetch after the one that a program needs.
 #[derive(Debug, PartialEq, Eq)]
 pub struct PrefetchPlan {
-    /// How many directories to request.
     pub left: usize,
     /// The parent directory, unless it is large. Candidates lie in it, or below the needed directory.
     pub parent: Option<FileId>,

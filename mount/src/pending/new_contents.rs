@@ -1,6 +1,5 @@
-//! The contents of small files that programs here have just created, for programs that read them soon: copies, compilers and
-//! version control. This holds only with write-behind, while the directory is delegated to this mount: then no other client
-//! can have opened the file.
+//! Caches the contents of small new files, which copy programs, compilers and version control read back soon.
+//! Used only with write-behind, while the directory's delegation keeps other clients out.
 
 use crate::handles::early_reads::PREFETCH_BYTES;
 use bytes::Bytes;
@@ -10,7 +9,6 @@ use std::collections::{HashMap, VecDeque};
 
 /// Size limit of the cache. Files that were read are evicted first, then the oldest.
 const BYTES_MAX: usize = 64 << 20;
-/// Maximum number of cached files.
 const FILES_MAX: usize = 32 << 10;
 
 #[derive(Default)]

@@ -25,9 +25,9 @@ const DEFER_MAX: Duration = Duration::from_millis(10);
 /// Setting identical attributes within this time of the last change is skipped, and leaves the ctime as it
 /// is.
 const NO_OP_WINDOW: Duration = Duration::from_millis(100);
-/// Maximum of new files that are open. For further ones, each change is sent at once.
+/// Limits the files with deferred attributes. Changes of further files are sent at once.
 const NEW_FILES_MAX: usize = 1024;
-/// The time at which attributes were sent is remembered for this long, since an older answer can still arrive.
+/// Entries of `sent_at` are kept this long, since replies to earlier requests can still arrive.
 const SENT_AT_RETENTION: Duration = Duration::from_secs(2);
 /// Old entries of `sent_at` are purged whenever its size is a multiple of this.
 const SENT_CLEANUP_EVERY: usize = 1024;
@@ -37,8 +37,7 @@ const SENT_CLEANUP_EVERY: usize = 1024;
 #[derive(Default)]
 pub struct DeferredAttrs {
     files: Mutex<HashMap<FileId, Arc<NewFile>>>,
-    /// Number of files with changes that the masters have not got. It is mostly 0, and then requests need not
-    /// take the lock.
+    /// Number of files with unsent changes. Usually 0, which lets requests skip the lock.
     unsent_files: AtomicUsize,
     /// When the masters received each file's deferred changes. Replies to earlier requests are stale.
     sent_at: Mutex<HashMap<FileId, Instant>>,
@@ -144,7 +143,6 @@ impl DeferredAttrs {
         );
     }
 
-    /// The new file with this name.
     pub(super) fn at(&self, place: &EntryName) -> Option<FileId> {
         let files = self.files.lock();
         files.iter().find_map(|(file, new)| (new.place == *place).then_some(*file))
@@ -170,7 +168,7 @@ impl DeferredAttrs {
             && self.get(file).is_some_and(|new| new.has_unsent.load(Ordering::Acquire))
     }
 
-    /// Whether the masters' answer to a request that was sent at this time may lack changes made here before.
+    /// Whether the reply to a request sent at `requested_at` may lack the file's deferred changes.
     pub fn is_newer(&self, file: FileId, requested_at: Instant) -> bool {
         let was_sent_since = || self.sent_at.lock().get(&file).is_some_and(|sent| *sent >= requested_at);
         self.has_unsent(file) || was_sent_since()
@@ -192,7 +190,7 @@ impl DeferredAttrs {
         }
     }
 
-    /// Ends the deferral for a file, unless there are changes to be sent. Whether it has ended.
+    /// Ends a file's deferral unless it has unsent changes. Returns whether the deferral has ended.
     pub fn try_end(&self, file: FileId) -> bool {
         let Some(new) = self.get(file) else { return true };
         let Ok(mut deferred) = new.state.try_lock() else { return false };
@@ -246,8 +244,8 @@ impl Pending {
         Ok(Some(attr))
     }
 
-    /// Sends the deferred changes of a new file to the masters, and ends the deferral. Whether there were
-    /// any. The next `sync` of the file reports an error.
+    /// Sends a new file's deferred changes, and ends the deferral. Returns whether there were changes. A
+    /// failure is reported by the file's next `sync`.
     pub async fn send_deferred(&self, id: FileId) -> bool {
         let Some(new) = self.new_files.get(id) else { return false };
         let send = |changes: Changes| {

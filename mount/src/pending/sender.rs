@@ -24,10 +24,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, RwLock};
 
-/// Timeout for returning reserved files and delegations when the mount ends. After it, the masters reclaim
-/// them on their own.
+/// When this timeout expires, the mount leaves its reserved files and delegations for the masters to reclaim.
 const END_WAIT: Duration = Duration::from_secs(2);
-/// While changes wait, the mount checks this often whether a batch is due.
 const TICK: Duration = Duration::from_millis(5);
 /// Pause after a request that the masters did not answer.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -45,7 +43,6 @@ const NO_HOLDER: ClientId = ClientId(1);
 pub struct WriteBehindSender {
     client: Client,
     handles: Arc<Handles>,
-    /// The name of this mount in the masters' lists.
     name: String,
     core: Mutex<Core>,
     /// Whether the masters knew `Feature::WideDelegations` when the mount began.
@@ -66,7 +63,6 @@ pub struct WriteBehindSender {
     prefetch_lock: tokio::sync::Mutex<()>,
     predictor: Mutex<DelegationPredictor>,
     tree_removal: Mutex<TreeRemoval>,
-    /// Wakes the task that sends changes.
     wake: Notify,
     /// Wakes programs when changes were sent.
     progress: Notify,
@@ -170,7 +166,6 @@ impl WriteBehindSender {
         self.tree_removal.lock()
     }
 
-    /// Whether hard links can be delayed.
     pub fn can_link(&self) -> bool {
         self.is_wide
     }
@@ -380,8 +375,8 @@ impl WriteBehindSender {
         if self.is_lost.load(Ordering::Acquire) { Err(Errno::EIO) } else { Ok(()) }
     }
 
-    /// Waits until the masters have all changes up to number `change`. If `losses` has changed without an
-    /// error, the delegations were lost with nothing unsent, and the numbering has restarted.
+    /// Waits until the masters have all changes up to number `change`. Also succeeds if the count of lost
+    /// delegations differs from `losses` although no change was lost: the numbering has then restarted.
     async fn flush_up_to(&self, change: u64, losses: u64) -> Outcome<()> {
         self.wait(|core, _| core.losses() != losses || core.is_sent(change)).await
     }
@@ -458,7 +453,7 @@ impl WriteBehindSender {
         self.chunks.lock().remove(&file);
     }
 
-    /// Sends the bytes of a closed file. Its name follows when all replicas have them.
+    /// Flushes a closed file in the background. Its name is sent once all replicas have the data.
     pub fn flush_closed_file(self: &Arc<Self>, file: FileId) {
         let Some(open) = self.handles.get(file) else { return };
         let sender = self.clone();

@@ -1,5 +1,5 @@
-//! Notices that a program removes a tree. It will change each directory that it enters, and needs only the names there.
-//! So the mount requests the delegation at once, in place of a lookup and a listing.
+//! Detects a program that removes a tree. Such a program changes every directory that it enters, so the mount
+//! requests each delegation at once, instead of a lookup and a listing.
 
 use common::FileId;
 use std::time::{Duration, Instant};
@@ -13,7 +13,6 @@ pub struct TreeRemoval(Option<Remover>);
 
 struct Remover {
     thread: u32,
-    /// When the thread last removed a name.
     last: Instant,
     /// The directory that the thread last looked up.
     entered: Option<FileId>,

@@ -42,7 +42,6 @@ impl Pending {
         self.sender.as_ref().is_some_and(|sender| predicate(&mut sender.core()))
     }
 
-    /// Whether a directory is delegated to this mount.
     pub fn holds(&self, directory: FileId) -> bool {
         self.query(|core| core.holds(directory, boot_time()))
     }
@@ -51,7 +50,7 @@ impl Pending {
         self.query(|core| core.is_pending(inode))
     }
 
-    /// Whether an inode is a directory that has been delegated to this mount since then, or a file in one.
+    /// Whether this mount has held the delegation of a directory, or of a file's directory, from `since` on.
     pub fn is_delegated(&self, inode: FileId, since: Time) -> bool {
         self.query(|core| core.holds_since(inode, since, boot_time()))
     }
@@ -284,7 +283,7 @@ impl Pending {
         let Some(sender) = &self.sender else { return };
         self.handles.pin(file);
         if !sender.core().is_uncreated(file) {
-            // Another program has waited for this change, so the masters have it already.
+            // Another program's flush has already sent the name to the masters.
             self.handles.unpin(file);
         }
         sender.notify_queued();
@@ -306,7 +305,7 @@ impl Pending {
             Some(_) => None,
             None => {
                 if let Some(parent) = parent() {
-                    // If this fails, so does the change below.
+                    // Ignore the error, since the change below then fails, too.
                     let _ = sender.may_change(parent).await;
                 }
                 sender.flush_inodes(&[inode]).await?;
@@ -349,8 +348,8 @@ impl Pending {
             Some(chunk) => ExactStat::of_new(attr, Some(chunk)),
             None => ExactStat::from(attr),
         };
-        // The sequence number is unknown, since the primary was not asked. It must differ from 0, which a sealed file has:
-        // otherwise the kernel would keep its pages although another machine has overwritten the file before the seal.
+        // The primary was not asked, so use a placeholder. It must not be 0, the value for sealed files: the
+        // kernel would keep stale pages if another machine overwrote and then sealed the file.
         seen.serial = Serial(u64::MAX);
         Ok(Some(seen))
     }

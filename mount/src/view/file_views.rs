@@ -14,14 +14,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// Limits the writes that wait for a page invalidation without a timeout. Asynchronous writes occupy the
-/// kernel's background request slots, which the reads and write-backs that block an invalidation also need.
+/// Limits the writes that wait for a page invalidation without a timeout. Asynchronous writes could otherwise
+/// fill the kernel's background slots, and starve the reads and write-backs that the invalidation waits for.
 static WAITING_WRITES: Semaphore = Semaphore::const_new(crate::BACKGROUND_MAX as usize / 2);
 /// Timeout of the invalidation for a direct write that gets no permit from `WAITING_WRITES`.
 const CONGESTED_INVALIDATION_TIMEOUT: Duration = Duration::from_secs(1);
-/// Timeout of the invalidation for a buffered write. Such a write keeps its last page locked if that page was
-/// not cached, which the mount cannot know. The page is not stale, and its invalidation blocks until the
-/// reply.
+/// A buffered write keeps its last page locked until the reply if that page was not cached, so the
+/// invalidation can deadlock. Timing out is safe, since such a page is not stale.
 const BUFFERED_INVALIDATION_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Waits for the page invalidation of a write. Times out if the invalidation seems blocked by the write

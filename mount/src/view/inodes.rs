@@ -40,7 +40,7 @@ struct Table {
     journal: Arc<Journal>,
     inodes: HashMap<FileId, Inode>,
     names: HashMap<Arc<EntryName>, (FileId, Record)>,
-    /// The regular files with a name, and those that the kernel keeps although they have lost the last one.
+    /// The regular files with at least one cached name, and those with none.
     named: BTreeSet<FileId>,
     unnamed: BTreeSet<FileId>,
 }
@@ -71,9 +71,8 @@ enum InodeClass {
     Other = 3,
 }
 
-/// The mode of a file after a write by a program without `CAP_FSETID`, or after a change of its owner; none
-/// if there is no bit to remove. The set-group-ID bit stays if the group may not execute the file: it once
-/// meant mandatory locks.
+/// The mode without the set-id bits that an unprivileged write or `chown` clears; `None` if unchanged.
+/// Without group execute permission, the set-group-ID bit stays: it then marks mandatory locking.
 fn cleared_mode(mode: u32) -> Option<u32> {
     let group = if mode & libc::S_IXGRP != 0 { libc::S_ISGID } else { 0 };
     let left = mode & !(libc::S_ISUID | group);
@@ -278,7 +277,7 @@ impl KernelInodes {
         self.table().unnamed.iter().copied().collect()
     }
 
-    /// Up to `limit` regular files with a name, in the order of their ids and after this one.
+    /// Up to `limit` named regular files with ids above `after`, in ascending order.
     pub fn named_files(&self, after: FileId, limit: usize) -> Vec<FileId> {
         self.table().named.range((Bound::Excluded(after), Bound::Unbounded)).take(limit).copied().collect()
     }

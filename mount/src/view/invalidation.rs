@@ -68,10 +68,9 @@ impl KernelView {
         Ok(())
     }
 
-    /// Whether the kernel may cache positive and negative lookups. The mount must be able to revoke a name
-    /// that may still be valid. A kernel that cannot expire names could only invalidate them, which unmounts
-    /// file systems mounted there, and shows open files as deleted. Such a kernel sends every lookup, and the
-    /// mount replies from its own cache.
+    /// Whether the kernel may cache positive and negative lookups. That requires support for expiring names:
+    /// invalidating a valid name instead would unmount what is mounted there, and show open files as deleted.
+    /// Otherwise the mount answers each lookup from its own cache.
     pub(super) fn caches_names(&self) -> bool {
         self.kernel.get().is_some_and(|kernel| kernel.can_expire_names)
     }

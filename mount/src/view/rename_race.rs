@@ -1,10 +1,12 @@
-//! Remembers the names by which the kernel has reached files.
+//! Detects a rename that races with the same rename on another machine.
 //!
-//! A program here renames `new/1` to `run/1`, and another machine has just done the same. If the kernel looks up `new/1`
-//! before that and `run/1` after it, it finds the same inode behind both names. For rename(2) this means that nothing is to
-//! be done, so the kernel sends no request, and both programs believe that they have taken the job. So when a thread that
-//! renames something reaches a file that it has just reached by another name, the kernel must invalidate that name first. If it
-//! cannot, since the rename has locked the directory, the thread gets `ESTALE`, and the kernel restarts the system call.
+//! Suppose both machines claim a job by renaming `new/1` to `run/1`. If the remote rename falls between this
+//! kernel's two lookups, both names lead to the same inode. rename(2) then succeeds without a request, and
+//! both programs believe that they own the job.
+//!
+//! So when a renaming thread reaches one file by two names, the mount invalidates the first name. If the
+//! rename's directory lock blocks the invalidation, the lookup fails with `ESTALE`, and the kernel restarts
+//! the system call.
 
 use crate::kernel::{CallingProcess, EntryName, Errno, Outcome};
 use crate::view::KernelView;
@@ -20,7 +22,7 @@ use std::time::{Duration, Instant};
 const ENTRIES_MAX: usize = 65_536;
 /// Timeout for invalidating a name, which blocks on system calls that use the directory.
 const INVALIDATION_TIMEOUT: Duration = Duration::from_millis(20);
-/// If a lookup takes longer, the kernel may have used another name from its cache that is outdated by now.
+/// During a lookup this slow, a name that the kernel resolved from its cache may have become stale.
 const SLOW_LOOKUP: Duration = Duration::from_millis(CACHE_ANSWER_MS);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,7 +72,7 @@ impl RecentNames {
         self.with(|state| state.files.get(&file).map(|resolved| resolved.place.clone()))
     }
 
-    /// Whether the kernel has got a name of this file with attributes that may be newer than these.
+    /// Whether the kernel may have newer attributes of this file than `attr`.
     pub fn has_newer(&self, attr: &Attr) -> bool {
         // Writes to an unsealed chunk do not update the ctime.
         let is_newer = |resolved: &ResolvedName| attr.open.is_some() || resolved.ctime_ns > attr.ctime_ns;

@@ -57,14 +57,14 @@ pub fn session_config(options: &Options) -> Config {
     config.mount_options.extend(options.mount.iter().cloned());
     config.acl = if options.allow_other { SessionACL::All } else { SessionACL::Owner };
     config.n_threads = Some(options.threads);
-    // The kernel would fail the requests that were read from a clone when the worker ends.
+    // When a worker exits, the kernel would fail the requests read from its cloned descriptors.
     config.clone_fd = false;
     config
 }
 
 impl Origin {
     pub async fn new(client: &Client, identity: Identity, point: &Path) -> io::Result<Origin> {
-        // Masters of an earlier build refuse this at once. After a start they may need a moment to agree.
+        // Older masters refuse the feature at once. Newly started masters first have to agree on a version.
         let agreed =
             tokio::time::timeout(VERSION_TIMEOUT, client.wait_for_feature(Feature::Acls, |_| {})).await;
         let (name, has_acls) = (kernel::name(point), matches!(agreed, Ok(Ok(_))));
@@ -93,9 +93,8 @@ impl Origin {
         Ok(session)
     }
 
-    /// The client configuration. The current credential file is preferred, since it has renewed certificates,
-    /// unless it lies in a mount: the read could wait for this worker, and anyone with write access to the
-    /// cluster could forge the file.
+    /// The client configuration. Prefers the current credential file, which has renewed certificates. Ignores
+    /// a file inside a mount: reading it could deadlock, and any writer to the cluster could forge it.
     pub fn config(&self) -> io::Result<client::Config> {
         // Treat an invalid credential file like a missing one.
         self.config_from(true).or_else(|_| self.saved_config())

@@ -1,5 +1,5 @@
-//! Recognizes a program that consists of forked processes, as PostgreSQL does. If one of them exits without closing a file,
-//! the others go on as if its writes were there. They would read the old data, and build new changes on it.
+//! Recognizes a server that forks its workers, such as PostgreSQL. A child that exits without closing a file
+//! never sees its write error. The other processes would then read old data, and build on it.
 
 use crate::kernel::CallingProcess;
 use crate::kernel::procfs::{self, ProcessStat};
@@ -51,7 +51,7 @@ impl ClosingProcess {
 }
 
 impl Server {
-    /// The parent of a process that exits by itself, if both run the same program.
+    /// The parent of a forked process that was not killed, if both run the same program.
     fn of(pid: u32) -> Option<Server> {
         let is_forked =
             |stat: &ProcessStat| !stat.is_thread && stat.flags & (IS_FORKED | IS_KILLED) == IS_FORKED;

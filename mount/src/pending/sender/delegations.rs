@@ -14,9 +14,7 @@ use std::time::{Duration, Instant};
 const REFUSAL_BACKOFF: Duration = Duration::from_secs(10);
 /// The table of refused directories is cleared at this size.
 const REFUSED_MAX: usize = 4096;
-/// Maximum number of delegations that are prefetched in one round.
 const BATCH_MAX: usize = 16;
-/// Maximum number of prefetch rounds.
 const ROUNDS_MAX: usize = 8;
 
 impl WriteBehindSender {
@@ -65,7 +63,7 @@ impl WriteBehindSender {
         let Ok(_only) = self.prefetch_lock.try_lock() else { return };
         let mut above: Vec<FileId> = std::iter::once(directory).chain(parent).collect();
         for _ in 0..ROUNDS_MAX {
-            // Programs that need other directories wait for one round only.
+            // Lock per round, so that a program that needs another directory waits for at most one round.
             let _alone = self.request_lock.lock().await;
             let Ok(_direct_changes) = self.direct_changes.try_write() else { return };
             let below = self.core().directories_below(&above);

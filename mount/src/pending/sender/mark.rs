@@ -66,7 +66,7 @@ impl WriteBehindSender {
     /// Ends the delegations when all changes of programs are sent or lost.
     pub async fn hand_over(&self) {
         if self.check().is_ok() {
-            // Remove the dirty mark: `end` only returns reserved files, which a crash may lose.
+            // Remove the dirty mark: from here on only reserved files are returned, so a crash loses no data.
             self.core().core.record = None;
             let _ = self.end().await;
         }

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 /// More files are reserved when fewer than this are left.
 const FILES_LOW: usize = 128;
-/// Reserved files that are older than this are not used: stores create their chunks only after asking the masters.
+/// Older reserved files are skipped, since stores would have to ask the masters before creating their chunks.
 const FILES_KEPT: Duration = Duration::from_secs(300);
 
 impl WriteBehindSender {
@@ -68,7 +68,7 @@ impl WriteBehindSender {
     }
 
     async fn reserve_files(&self, like: FileId, policy: &Policy) -> client::Result<()> {
-        // A new directory may be unknown to the masters. Its policy is that of the nearest one that they know.
+        // The masters may not know a new directory yet. Its nearest known ancestor has the same policy.
         let like = self.core().known_above(like);
         let (holder, near) = (self.holder(), self.client.rack().to_owned());
         let losses = self.core().losses();

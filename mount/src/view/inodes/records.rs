@@ -27,8 +27,8 @@ const TYPES: [FileType; 6] = [
     FileType::BlockDevice,
 ];
 
-/// The attributes of an inode that is no regular file. The masters forget them when it is deleted, although programs may have
-/// it open.
+/// The last attributes of a non-regular inode. The masters drop such an inode on deletion, even if it is
+/// open.
 pub(super) struct LastAttr {
     record: Record,
     words: Box<[u64; 7]>,
