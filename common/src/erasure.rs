@@ -25,7 +25,7 @@ impl ErasureCode {
         ErasureCode::ALL.into_iter().find(|code| code.0 == number)
     }
 
-    /// 16 times the number of data strips, plus the number of parity strips.
+    /// The code as a byte: data strips in the high four bits, parity strips in the low four.
     pub fn number(self) -> u8 {
         self.0
     }

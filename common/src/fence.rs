@@ -1,9 +1,9 @@
-//! Fences: ids under which the stores take no more writes.
+//! Fences make the stores refuse writes from a range of client ids.
 //!
-//! A mount writes under ids of one *family*, which have the same upper 64 bits. Below these are the number of the worker,
-//! and a number that makes the id unique. The mount holds its locks under the last id of the family. A fence is an id, and
-//! stops all ids of its family up to itself. So the id of a holder of locks is the fence for all that the mount has
-//! written, and nothing has to be registered. The random ids of other clients belong to no mount's family.
+//! A mount's ids consist of a random prefix (64 bits), the worker's number (32) and a unique number (32). A
+//! fence is an id, and covers all ids with the same prefix up to itself. A mount holds its locks under its
+//! highest id, so fencing that id stops all its writes, and no id has to be registered. The random ids of
+//! other clients have no mount's prefix.
 
 use crate::limits::FENCES_MAX;
 use crate::{ChunkHandle, ClientId};
@@ -18,7 +18,7 @@ pub struct WriterIds {
 }
 
 impl WriterIds {
-    /// The ids of the first worker of a family, which is a random number.
+    /// The ids of the first worker of the mount with this random prefix.
     pub fn first(family: u64) -> WriterIds {
         WriterIds { family, worker: 0 }
     }
@@ -48,7 +48,7 @@ impl WriterIds {
         self.id(u32::MAX)
     }
 
-    /// The id under which all workers of the family hold locks.
+    /// The id under which all workers of the mount hold locks.
     pub fn holder(self) -> ClientId {
         WriterIds { worker: u32::MAX, ..self }.fence()
     }
@@ -63,7 +63,6 @@ fn family(id: ClientId) -> u64 {
     (id.0 >> 64) as u64
 }
 
-/// Whether a fence stops the writes of an id.
 pub fn stops(fence: ClientId, id: ClientId) -> bool {
     family(fence) == family(id) && id <= fence
 }
@@ -73,7 +72,7 @@ pub fn stops(fence: ClientId, id: ClientId) -> bool {
 pub struct Fence {
     /// Later fences have higher numbers. The first has 1.
     pub number: u64,
-    /// The highest client id of its family whose writes this fence rejects.
+    /// The mount's highest client id that this fence covers.
     pub last: ClientId,
 }
 
@@ -87,13 +86,13 @@ pub struct EnforcedFences {
     pub uncommitted: Vec<(ClientId, ChunkHandle)>,
 }
 
-/// Whether a fence stops all workers of its family, and their locks.
+/// Whether a fence covers all workers of its mount, and their locks.
 pub fn is_of_holder(fence: ClientId) -> bool {
     WriterIds::of(fence).worker == u32::MAX
 }
 
-/// The latest fences, at most one for each family. Holders and workers have `FENCES_MAX` each, because any client can add
-/// fences of workers at will.
+/// The latest fences, at most one per mount. Any client can add worker fences, so holder fences have a
+/// separate limit of `FENCES_MAX`.
 #[derive(Clone, Debug, Default)]
 pub struct Fences {
     of_holders: BTreeMap<u64, ClientId>,

@@ -78,9 +78,8 @@ pub const CHUNK_CLIENT_WINDOW: u64 = 64;
 pub const CHUNK_ANSWERS_MAX: usize = 256;
 /// Maximum number of uncommitted writes of a chunk; its primary refuses more with `Busy`.
 pub const CHUNK_WINDOW: usize = 128;
-/// The commit point of a chunk is written to the store's log after at most this many writes. So after a
-/// restart, a replica may have this many records, plus the writes in flight, of which it does not know
-/// whether they are committed.
+/// A chunk's commit point is logged after at most this many writes. After a restart, a replica may not know
+/// whether this many records, plus those in flight, are committed.
 pub const COMMIT_LOGGED_EVERY: u64 = 1024;
 /// Maximum number of records that a replica has after its last known commit point.
 pub const TAIL_MAX: usize = COMMIT_LOGGED_EVERY as usize + 4 * CHUNK_WINDOW;
@@ -253,8 +252,8 @@ pub const RECOVERY_TERMS: u64 = 1_000_000;
 /// Length of a lease as the store counts it from sending the heartbeat, in milliseconds.
 pub const SESSION_HELD_MS: u64 = SESSION_MS * (100 - DRIFT_PERCENT) / 100;
 
-/// This long after a truncation, each store that has a lease has renewed it since, and so knows of the truncation. By a
-/// client's clock, in milliseconds.
+/// Time after a truncation by which every store has either lost its lease or learned of the truncation from a
+/// renewal. In milliseconds of a client's clock.
 pub const CUT_KNOWN_MS: u64 = SESSION_MS * (100 + DRIFT_PERCENT) / 100;
 
 const _: () = assert!(WRITE_BYTES_MAX <= PIECE_BYTES_MAX * PIECES_MAX);
@@ -271,9 +270,9 @@ const _: () = assert!((CHUNK_CLIENT_WINDOW as usize) < CHUNK_ANSWERS_MAX);
 // and clock drift.
 const _: () = assert!(CLIENT_DEADLINE_MS < CLIENT_RETRY_MS && CLIENT_RETRY_MS <= CHUNK_ANSWERS_MS / 5 * 4);
 const _: () = assert!(CLIENT_DEADLINE_MS < CHANGE_RETRY_MS && CHANGE_RETRY_MS <= CLIENT_ANSWERS_MS / 6 * 5);
-// Data stays available while the masters elect a new leader: the rest of a lease that the old leader did not
-// renew any more is longer than an election and its first commit. This does not hold if the masters'
-// `time_scale` is above 1, which stretches elections, but not leases.
+// Data stays available during an election: a store's remaining lease outlasts the election and the new
+// leader's first commit. This does not hold with a `time_scale` above 1, which stretches elections but not
+// leases.
 const _: () = assert!(
     SESSION_HELD_MS - HEARTBEAT_MS - RENEWAL_BATCH_MS > 2 * ELECTION_MS_MAX + VOTE_MS + FIRST_COMMIT_MS
 );

@@ -53,17 +53,14 @@ impl fmt::Display for Span {
     }
 }
 
-/// New modification and change times of a file after a write at `at_ns`, in nanoseconds since 1970. The
-/// masters use it, and so does a mount that has not reported the write to them yet, so both get the same
-/// result.
+/// The modification and change times of a file after a write at `at_ns`, in nanoseconds since 1970. Masters
+/// and mounts share this function, so that they agree.
 ///
-/// The modification time becomes that of the write. If it is less than a second ahead of the write already,
-/// the writer's clock is a little behind that of another machine, and it advances by 1 ns instead, so that
-/// it keeps its order with the times of other files. That does not apply to a modification time later than
-/// the change time, which a program has set.
+/// The modification time becomes `at_ns`, unless it is ahead of `at_ns` by less than a second. That is clock
+/// skew, so the time advances by 1 ns instead of going back. A modification time later than the change time
+/// was set by a program, and is always replaced.
 ///
-/// The change time always advances, because versions and ETags consist of it. Only a write that the times
-/// include already changes nothing.
+/// The change time advances with every new write, because versions and ETags are derived from it.
 pub fn after_write(mtime_ns: i64, ctime_ns: i64, at_ns: i64) -> (i64, i64) {
     const SKEW_NS_MAX: i64 = 1_000_000_000;
     if mtime_ns == at_ns {

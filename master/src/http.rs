@@ -1,4 +1,5 @@
-//! The HTTP server of a master. Its thread reads counters, and a copy-on-write clone of the state. It never waits for the master's own thread, which keeps leases alive, or makes that wait.
+//! The HTTP server of a master. Its thread reads counters and a copy-on-write clone of the state, so it and
+//! the main thread, which renews leases, never wait for each other.
 
 pub(crate) mod dashboard;
 pub mod html;
@@ -111,7 +112,7 @@ fn export(master: &Master, page: &mut Page) {
 }
 
 fn export_problems(page: &mut Page, report: &HealthReport) {
-    // Without any problem, this line shows that there is a report.
+    // This sample distinguishes a report without problems from a missing report.
     page.add(&HEALTH_PROBLEMS, &["", ""], 0);
     let mut counts: BTreeMap<(&str, Severity), u64> = BTreeMap::new();
     for problem in &report.problems {
@@ -150,7 +151,7 @@ fn export_erasure(page: &mut Page, state: &Metadata, waiting: &[WaitingChunks]) 
     page.add(&CLUSTER_CODED_STORED, &[], report.coded.stored_bytes);
     page.add(&CLUSTER_CODED_SAVED, &[], report.coded.saved_bytes());
     page.add(&CLUSTER_CODING_JOBS, &[], report.jobs);
-    // The empty reason gives a sum also when nothing waits. Several entries can have the same text.
+    // The sample with the empty reason keeps the metric present when no chunk waits. Reasons can repeat.
     let mut bytes = BTreeMap::from([("", 0)]);
     for item in waiting {
         *bytes.entry(&item.why).or_default() += item.bytes;

@@ -54,9 +54,8 @@ pub enum NotOffered {
 const UNAVAILABLE: NotServing = NotServing { code: Code::Unavailable, leader: None };
 const NOT_LEADER: NotServing = NotServing { code: Code::NotLeader, leader: None };
 
-/// If a majority has acknowledged a message that was sent within this time, in milliseconds, a read needs no
-/// ReadIndex round. Followers give no vote for twice as long, which leaves time for clocks that run at
-/// different rates.
+/// If a majority has acknowledged a message sent within this time, a read needs no ReadIndex round. Followers
+/// refuse votes for twice as long, which allows for clock drift.
 const READ_LEASE_MS: u64 = ELECTION_MS_MAX / 2;
 /// A master that has acknowledged no heartbeat for this long counts as down when the group of masters is to
 /// change. In milliseconds.
@@ -89,7 +88,6 @@ pub struct Leader {
     pub cache_wakers: CacheWakers,
     /// The leader's volatile state. Lock `state` first if both are needed.
     leadership: Mutex<Leadership>,
-    /// The origin of `now`.
     clock_origin: Instant,
     waiting_reads: Mutex<Vec<oneshot::Sender<Result<(), NotServing>>>>,
     read_requested: Notify,
@@ -162,14 +160,14 @@ impl Leader {
         self.state.read()
     }
 
-    /// Whether no other master can lead now, and the state contains every acknowledged change. A majority has
-    /// just followed this master, and gives no vote within `ELECTION_MS_MAX` of that. A leader that has
-    /// offered leadership has no lease, since a vote for its successor does not wait. One case is left: an
-    /// offer of an earlier term that was delayed for longer than an election. It can make two masters answer
-    /// reads for up to `READ_LEASE_MS`.
+    /// Whether the read lease is valid: no other master can lead, and the state has every acknowledged
+    /// change. A follower grants no vote for `ELECTION_MS_MAX` after acknowledging a message. Votes for a
+    /// handover skip that wait, so offering leadership ends the lease. One gap remains: an offer from an
+    /// earlier term, delayed for longer than an election, can make two masters answer reads for up to
+    /// `READ_LEASE_MS`.
     ///
-    /// openraft has `ReadPolicy::LeaseRead` for this. It takes an acknowledgement as one for everything that was sent
-    /// before that arrived, so it can consider an expired lease valid.
+    /// openraft's `ReadPolicy::LeaseRead` is not used: it counts a reply as acknowledging everything sent
+    /// before the reply arrived, so it can consider an expired lease valid.
     fn holds_lease(&self) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -233,12 +231,12 @@ impl Leader {
         Some(Members { leader, all: membership.nodes().map(member).collect() })
     }
 
-    /// Offers leadership to another master, which does not have to wait for the end of this one's lease. So
-    /// this master answers nothing more in this term, not even the requests that are in progress. Before that, the leases
-    /// of all caches have to end, since the other master does not know them.
+    /// Offers leadership to master `to`, once all cache leases have ended: the successor does not know them.
+    /// The successor does not wait for the read lease to expire, so this master answers nothing more in this
+    /// term, not even requests in progress.
     ///
     /// # Errors
-    /// The other master cannot take over, so this one remains the leader; or Raft has stopped.
+    /// `to` cannot take over, so this master remains the leader; or Raft has stopped.
     pub async fn offer_leadership(&self, to: u64) -> Result<(), NotOffered> {
         let term = loop {
             let (Some(term), Some(members)) = (self.leading_term(), self.members()) else {
@@ -340,9 +338,9 @@ impl Leader {
         receiver.await.unwrap_or(Err(UNAVAILABLE))
     }
 
-    /// Writes a command to the log, and returns the answer when it is applied. With a term, the command is
-    /// refused in any other one: the leader decided on it by what it knew in that term, for example how long
-    /// a store was silent. After an error the command may still be applied.
+    /// Writes a command to the log, and returns the answer when it is applied. If `term` is given, the
+    /// command is refused in any other term, where the leader's reasons for it, such as a store's silence,
+    /// may no longer hold. After an error the command may still be applied.
     pub async fn propose(&self, command: Command, term: Option<u64>) -> Result<Reply, NotServing> {
         self.propose_marked(command, term, None).await
     }
@@ -548,7 +546,7 @@ impl Leader {
         })
     }
 
-    /// Ends all lock delegations of a client. With a term, this is refused in any other one.
+    /// Ends all lock delegations of a client. See `propose` for `term`.
     pub async fn end_locks(&self, holder: ClientId, term: Option<u64>) -> Result<(), NotServing> {
         let claimed = self.state().locks().claimed_by(holder);
         self.propose(Command::EndLocks { holder }, term).await?;
@@ -556,7 +554,7 @@ impl Leader {
         Ok(())
     }
 
-    /// Adds a secret for capabilities. With a term, this is refused in any other one.
+    /// Adds a secret for capabilities. See `propose` for `term`.
     pub async fn add_secret(&self, term: Option<u64>) -> Result<(), NotServing> {
         let secret = Secret(rand::random::<[u8; 32]>().to_vec());
         let command = AccessCommand::AddSecret { secret };

@@ -44,7 +44,6 @@ pub struct Master {
     pub id: u64,
     /// The data directory.
     pub dir: PathBuf,
-    /// The UUID of the data directory.
     pub directory: Arc<DirectoryUuid>,
     /// The configured listen address.
     pub listen: String,

@@ -32,7 +32,7 @@ const USAGE_EVERY_CROWDED: Duration = Duration::from_millis(500);
 const EXPIRE_EVERY: Duration = Duration::from_millis(500);
 /// Maximum number of inodes that one log entry deletes.
 const EXPIRE_BUDGET: u32 = 512;
-/// A client that was refused for lack of space asks for it several times within this time.
+/// A client that waits for space repeats its request several times within this period.
 const SPACE_NEEDED_FOR: Duration = Duration::from_secs(1);
 /// A file that has no name yet, and that nobody writes to, is deleted after this time.
 const UPLOAD_MS: u64 = 3600 * 1000;

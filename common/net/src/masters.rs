@@ -55,8 +55,8 @@ pub enum Wait {
 }
 
 impl Wait {
-    /// `quiet`: if nothing at all arrives from the leader for this time, the other masters are asked, too.
-    /// `most`: if there is no answer by then, the request is repeated.
+    /// After the leader has been silent for `quiet`, the other masters are asked too. After `most` without an
+    /// answer, the request is repeated.
     fn patience(self) -> Patience {
         let silent = Duration::from_millis(MASTER_SILENT_MS);
         match self {

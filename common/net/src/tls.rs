@@ -118,12 +118,12 @@ impl Tls {
         }
     }
 
-    /// Advances the handshake: takes bytes from the front of `received`, which the caller removes, and appends
-    /// to `out` what has to be sent, also after an error. Returns how many it took, and whether the handshake is
-    /// complete. The calling side begins with nothing received.
+    /// Advances the handshake with the bytes in `received`, and appends the bytes to send to `out`, also
+    /// after an error. Returns how many bytes the caller must remove from `received`, and whether the
+    /// handshake is complete. A client begins with nothing received.
     ///
-    /// A caller's handshake is complete before the server has checked its certificate: a refusal comes from the
-    /// first `open`.
+    /// A client's handshake is complete before the server has checked its certificate: a refusal comes from
+    /// the first `open`.
     pub fn shake(&mut self, received: &mut [u8], out: &mut Vec<u8>) -> Result<(usize, bool), TlsError> {
         self.check_usable()?;
         let result = self.advance(received);
@@ -217,8 +217,8 @@ impl Tls {
                 Ok(NextStep::Wait) if !handshake.common().is_handshaking() => {
                     self.complete().map_err(|error| self.fail(map_error(error)))?;
                 }
-                // rustls remembers the position of a part of a message in `received`, and would panic with another
-                // buffer. rustls itself never splits our messages.
+                // For a split message, rustls keeps offsets into `received`, and would panic with another
+                // buffer. Our peers use rustls, which never splits our messages.
                 Ok(NextStep::Wait) if begins_with_record(&received[taken..]) => {
                     let split = "the other side split a TLS handshake message";
                     return Err(self.fail(TlsError::Broken(split.into())));

@@ -359,8 +359,8 @@ pub enum StoreRequest {
         /// Everything that the store has acknowledged is before this position of its log.
         position: u64,
     },
-    /// Like `Exited`, but it ends no lease of a copy of the directory, which can have the same incarnation. Masters of
-    /// earlier versions answer `BadBody`.
+    /// Like `Exited`, but also identifies the directory, so that a copy with the same incarnation keeps its
+    /// lease. Masters of earlier versions answer `BadBody`.
     ExitedFrom {
         /// The store's uuid.
         uuid: u128,

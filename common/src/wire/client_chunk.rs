@@ -36,8 +36,9 @@ pub enum ClientChunk {
         len: u32,
         /// Checksums of the payload, if it contains the data. If not, the data was pushed.
         inline: Option<Piece>,
-        /// The configuration that the writer knows. If that is open, the chunk may not exist on its replicas yet, and a
-        /// primary that has sealed it refuses with `Sealed`. Earlier builds send none for a sealed chunk.
+        /// The writer's configuration of the chunk. An unsealed configuration lets replicas create the chunk,
+        /// and makes a primary that has sealed the chunk refuse with `Sealed`. Earlier builds send none for a
+        /// sealed chunk.
         create: Option<ChunkConfig>,
     },
     /// Reads a range; at most `PIECE_BYTES_MAX`.
@@ -95,8 +96,8 @@ impl Message for ClientChunk {
 /// to a client that is limited to a directory, and stores check it without asking them.
 #[derive(Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Capability(
-    /// Byte 0: the number of the masters' secret, and 128 if it allows writing. The rest: a shortened
-    /// HMAC-SHA256.
+    /// Byte 0 has the number of the masters' secret, and the write permission in its top bit. The rest is a
+    /// truncated HMAC-SHA256.
     pub [u8; 16],
 );
 

@@ -530,7 +530,7 @@ impl Message for MasterRequest {
     super::compile_codec_here!();
 
     /// Unknown trailing fields must not be ignored in mutations or access requests: the master would log an
-    /// incomplete change, or grant rights without a restriction.
+    /// incomplete change, or grant rights without their restriction.
     fn can_gain_fields(&self) -> bool {
         !matches!(self, MasterRequest::Mutate { .. } | MasterRequest::Access(_))
     }

@@ -8,12 +8,12 @@ use bincode::{BorrowDecode, Decode, Encode};
 
 pub const LATE_FIELDS_RULES: u16 = crate::Feature::LateFields.version();
 
-/// The last field of a frame's body, which earlier builds lack. The default is not sent, and a body that ends
-/// before the field has the default.
+/// An optional last field of a frame's body, which earlier builds lack. The default value is not sent, and a
+/// missing field decodes to the default.
 ///
-/// Nothing may follow it, so it cannot be in a list or in anything that is stored. A further field goes inside:
-/// `Late<A>` becomes `Late<(A, Late<B>)>`. A receiver may ignore it, so it must not restrict a request.
-/// "Versions" in `common/WIRE.md` says to whom other values than the default may be sent.
+/// Nothing may follow the field, so it cannot be in a list or a stored value. Further fields nest: `Late<A>`
+/// becomes `Late<(A, Late<B>)>`. A receiver may ignore the field, so it must not restrict a request.
+/// "Versions" in `common/WIRE.md` says which peers may be sent a non-default value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Late<T>(pub T);
 

@@ -296,8 +296,9 @@ pub struct ChunkConfig {
 }
 
 impl ChunkConfig {
-    /// The code, if the masters have described a coded chunk to a client. Its number is in `wait_ms`, for which clients
-    /// have no other use. It is only a hint: each store of the chunk answers every read.
+    /// The erasure code, in a configuration that a client got for a coded chunk. The code's number travels in
+    /// `wait_ms`, which clients do not otherwise use. The code is only a hint: each store of the chunk
+    /// answers every read.
     pub fn code(&self) -> Option<ErasureCode> {
         let code = ErasureCode::from_number(self.wait_ms.try_into().ok()?)?;
         (self.sealed.is_some() && self.members.len() == code.strips()).then_some(code)

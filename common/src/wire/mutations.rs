@@ -47,7 +47,6 @@ pub enum Mutation {
     /// Gives an unnamed file its name, and replaces a file with the same name.
     Publish {
         file: FileId,
-        /// Its path.
         path: PathBytes,
         /// Length of the file. The last chunk is sealed accordingly.
         length: u64,
@@ -271,9 +270,11 @@ pub enum Mutation {
         /// Length of the fork in bytes, as its primary reported it; `None` aborts the clone.
         length: Option<u64>,
     },
-    /// Removes all data of a file, sealed or not, like `Truncate` to length 0. It is refused with `WrongChunkIndex`
-    /// if the file has another last chunk than the client knows, or if that is open and a snapshot needs it. So is
-    /// a file with several chunks if it ends with a hole, or before state machine version 11. The answer is `AttrAndChunk`.
+    /// Removes all data of a file, sealed or not. The answer is `AttrAndChunk`. Refused with
+    /// `WrongChunkIndex` if:
+    /// - the last chunk is not `only`;
+    /// - the last chunk is open and a snapshot needs it;
+    /// - the file has several chunks, and ends with a hole or the state machine version is below 11.
     Empty {
         file: FileId,
         /// The file's last chunk, as the client knows it.
@@ -492,8 +493,8 @@ pub enum ExpectedKind {
 pub struct Policy {
     /// Replicas of a chunk, 1-5.
     pub replication: Option<u8>,
-    /// Maximum size of a chunk: a multiple of 1 MiB, at most 64 MiB. Below that, one record of each client that
-    /// appends can exceed it.
+    /// Maximum size of a chunk: a multiple of 1 MiB, at most 64 MiB. A smaller limit can be exceeded by one
+    /// record per appending client.
     pub chunk_bytes: Option<u64>,
     /// Acknowledge writes before they are on disk. Not implemented: `true` is refused.
     pub memory: Option<bool>,

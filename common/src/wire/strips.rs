@@ -15,7 +15,7 @@ pub struct Label {
     pub code: ErasureCode,
     /// Length of the chunk when it was coded, in bytes.
     pub length: u32,
-    /// The epoch of the conversion. No other label of the chunk has it, so messages name a label by it.
+    /// The epoch of the conversion, which identifies the label in messages.
     pub epoch: Epoch,
     /// The chunk's last record.
     pub last: LogPoint,
@@ -124,8 +124,8 @@ pub enum BuildSource {
 pub enum JobReport {
     /// The store's strip or replica is durable, and matches the label.
     Built,
-    /// The primary has paused writes, and the label names the chunk's last record. It asks for the switch to strips.
-    /// `RepairVoid` is the only refusal after which that cannot happen any more.
+    /// The primary has paused writes, the label names the chunk's last record, and the chunk can switch to
+    /// strips. After any refusal but `RepairVoid`, the switch may still be committed.
     Switch {
         /// The length in the label, in bytes.
         length: u32,

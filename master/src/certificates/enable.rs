@@ -428,9 +428,9 @@ pub async fn answer(
     }
 }
 
-/// Handles the leader's `Close` request. Sent without TLS, it makes this master fetch a certificate; with
-/// TLS, stop making plain connections. Anybody can send the former, so the certificate is fetched from the
-/// known leader.
+/// Handles the leader's `Close` request. Without TLS, the request makes this master fetch a certificate.
+/// Anybody can send that request, so the certificate is fetched from the known leader. With TLS, the request
+/// makes this master stop opening plain connections.
 async fn on_close(
     master: &Master,
     rollout: &Rollout,
@@ -458,7 +458,7 @@ async fn on_close(
     if rollout.has_certificate_of(authority) {
         return Ok(());
     }
-    // The command was given on two hosts. One of the two authorities wins on all of them.
+    // The command was run on two hosts. The authority with the lower public key wins on all masters.
     if let Some(AccessCommand::Found { authority: own, .. }) = founding::read(&rollout.dir)?
         && own.public != *authority
     {

@@ -91,7 +91,7 @@ async fn save_master_addrs(master: &Master) -> anyhow::Result<()> {
 /// As the leader, writes to the log which members have shown a certificate of the latest authority. The next leader
 /// would not know it otherwise, and the rotation could not be finished before all of them have contacted the new leader.
 async fn record_renewed(master: &Master) {
-    // Also after the end of a rotation: a member may have got its certificate shortly before, and not have shown it yet.
+    // This also runs after a rotation has ended: a member may not have shown its new certificate until then.
     let (Some(term), Some(authority)) = (master.leader.leading_term(), master.latest_authority()) else {
         return;
     };
@@ -121,8 +121,8 @@ async fn replace_key(master: &Master) -> anyhow::Result<()> {
         let state = master.leader.state();
         let access = state.access();
         let who = Principal::Master(master.id);
-        // The new key lets the rotation end. A master whose credential had missed the rotation's start would
-        // then consider the state stale for ever.
+        // Wait until the credential has the new authority. Registering the key lets the rotation end, and a
+        // credential that had missed the rotation's start would make the state look stale for ever.
         let has_followed = own.authorities().starts_with(&access.trusted());
         has_followed
             && state.has(Feature::LimitedClients)
@@ -182,7 +182,7 @@ async fn renew(master: &Master, ended: &mut RetiredAuthorities) -> anyhow::Resul
         }
         let shown = own.key().map(|key| PeerIdentity::Member { who, key });
         let authority = if is_alone { access.authority() } else { access.authority_for(who) };
-        // Without a key, the masters have removed this one, or it has just joined and does not know it yet.
+        // The state has no key for a master that was removed, or whose admission is not applied here yet.
         let (Some(authority), Some(key)) = (authority.cloned(), access.key_of(who)) else { return Ok(()) };
         (access.trusted(), authority, key, shown.is_some_and(|shown| access.recognizes(&shown, 0).is_ok()))
     };

@@ -235,8 +235,8 @@ async fn survey(
     Ok(listings.survey)
 }
 
-/// The stores' chunk reports so far. `after` has the last chunk of each report, or `None` once it is
-/// complete.
+/// The stores' chunk reports so far. `after` has the last chunk received from each store, or `None` once its
+/// report is complete.
 #[derive(Default)]
 struct StoreListings {
     survey: Survey,

@@ -27,7 +27,6 @@ const NAMES_HIDDEN_NOTICE: &str = "Files, events and clients are shown only to r
                         with the password. To have one, set `http_token_file` in the master's configuration.";
 
 pub struct Dashboard {
-    /// The address at which the dashboard is served.
     own: SocketAddr,
     /// The file with the token that opens the dashboard. Without one, only this machine gets an answer.
     token_file: Option<PathBuf>,

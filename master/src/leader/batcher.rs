@@ -1,7 +1,6 @@
-//! Group commit: commands are written to the log in batches. An entry costs each master a few messages, a
-//! write and several wake-ups, and so does a whole batch. There is one batch at a time. Two would not have to
-//! wait for each other, but need twice the messages, writes and wake-ups, and are slower where masters share
-//! a machine.
+//! Group commit: commands are written to the log in batches, since a batch costs no more messages, writes and
+//! wake-ups than a single entry. Only one batch is in flight: two would double those costs, which is slower
+//! where masters share a machine.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -36,9 +35,9 @@ impl<T> Batch<T> {
     }
 }
 
-/// Collects batches from a queue, one after another: commands that arrive during a batch form the next one.
-/// Clients that send their next request right after an answer would form two halves, which wait for each
-/// other in turn. So a batch waits for as many commands as there were last, but not for long.
+/// Collects commands into batches: those that arrive while one batch is written form the next. Clients that
+/// send requests back to back would split into two groups that take turns. To merge the groups, a batch waits
+/// briefly until it has the expected size.
 pub struct Batcher<T> {
     /// The commands, each with its size in bytes.
     queue: mpsc::Receiver<(T, usize)>,

@@ -17,7 +17,6 @@ const SIGNALS_MAX: usize = 1024;
 
 pub struct LockQueues {
     state: Mutex<State>,
-    /// The origin of `now`.
     clock_origin: Instant,
 }
 

@@ -48,7 +48,7 @@ pub struct Observations(Mutex<Observed>);
 
 #[derive(Default)]
 struct Observed {
-    /// Stores without a lease, including those that are declared lost.
+    /// Includes the stores that are declared lost.
     down: Since<StoreId>,
     suspected: Since<StoreId>,
     /// When these stores last were suspected.
@@ -57,7 +57,7 @@ struct Observed {
     silent_masters: Since<u64>,
     /// Masters whose state differs from the leader's.
     diverged_masters: Since<u64>,
-    /// By how many seconds clocks of masters are ahead of the leader's, and since when that is known.
+    /// For each master, the seconds by which its clock is ahead of the leader's, and when that was noticed.
     clocks: BTreeMap<u64, (i64, Instant)>,
     /// Masters whose disks are full.
     full_masters: Since<u64>,
@@ -81,11 +81,9 @@ struct Observed {
 /// A replica that was reported as corrupt. It may have been replaced since.
 #[derive(Clone, Copy)]
 struct CorruptCopy {
-    /// Time of the first report.
     found: Instant,
     /// Start of the current uninterrupted series of reports.
     since: Instant,
-    /// Time of the last report.
     last: Instant,
 }
 

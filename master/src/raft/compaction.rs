@@ -16,8 +16,7 @@ use std::time::Duration;
 
 /// Minimum length of the log between two snapshots, in bytes.
 const LOG_BYTES_MIN: u64 = 64 * 1024 * 1024;
-/// The masters of a group write their snapshots at different times: each waits longer than the one before, by
-/// this fraction (1/8).
+/// Masters stagger their snapshots: their thresholds differ in steps of this fraction (1/8).
 const STAGGER_DIVISOR: u64 = 8;
 /// Number of distinct snapshot thresholds. A master uses its id modulo this.
 const STAGGER_STEPS: u64 = 4;

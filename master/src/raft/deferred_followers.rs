@@ -1,12 +1,11 @@
 //! Decides which followers get entries at once, and which a little later, together with newer ones.
 //!
-//! An entry is committed when a majority has it, so of two followers one is enough. If both got each batch at
-//! once, the slower one would cost messages, wake-ups and a durable write of its own, only to be as far as
-//! the other one. As long as the fastest followers answer in time, the others are *deferred*: their
-//! entries are held back for `DEFERRED_FOR`, and sent together. (The idea is "thrifty" of EPaxos, Moraru et al., SOSP
-//! 2013; there the others get nothing.) If one of the fast followers is late, or the leader's own write is,
-//! no follower is deferred. So a slow disk or a dead follower delays a batch by at most `DEFERRED_FOR`. Safety does
-//! not depend on this, because an append may always be late.
+//! A commit needs only a majority, so sending each batch to the slower followers would waste messages,
+//! wake-ups and durable writes. These followers are *deferred*: their entries are held back for
+//! `DEFERRED_FOR`, and sent together. (The idea is "thrifty" of EPaxos, Moraru et al., SOSP 2013; there the
+//! others get nothing.) If a fast follower or the leader's own write is late, no follower is deferred. So a
+//! slow disk or a dead follower delays a batch by at most `DEFERRED_FOR`. Safety does not depend on this,
+//! because an append may always be late.
 
 use super::disk_watchdog::DiskWatchdog;
 use parking_lot::Mutex;
@@ -62,7 +61,6 @@ struct State {
 #[derive(Default)]
 pub struct Followers {
     state: Mutex<State>,
-    /// The disk of the leader's own log.
     own: Arc<DiskWatchdog>,
 }
 
@@ -104,7 +102,6 @@ impl Followers {
         state.followers.iter().map(|id| (*id, of(id))).min_by_key(|(_, latency)| *latency)
     }
 
-    /// Entries were sent to a follower.
     pub fn sent(&self, to: u64, now: Instant) {
         let mut state = self.state.lock();
         let answers = state.answers.entry(to).or_default();

@@ -38,7 +38,6 @@ pub struct DirectWriter {
 }
 
 impl DirectWriter {
-    /// Length of a piece in bytes.
     const BYTES: usize = 1024 * 1024;
 
     /// Overwrites a file that `open` has opened.

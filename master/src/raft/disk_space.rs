@@ -1,7 +1,7 @@
-//! Space on a master's disk. A master whose log cannot grow fails. So the next segment is created when half
-//! of the last one is left, and space for the next Raft snapshot ("image") is reserved when the last one was
-//! written. If there is none, a leader refuses changes that make the state larger while there still is space
-//! for everything else.
+//! Space on a master's disk. A master fails if its log cannot grow, so space is allocated early: the next
+//! segment when the current one is half full, and the next Raft snapshot ("image") right after the last one
+//! is written. If that allocation fails, a leader refuses changes that grow the state, which leaves the rest
+//! of the log for all other entries.
 
 use super::direct;
 use super::segment::SEGMENT_BYTES;
@@ -118,7 +118,7 @@ impl DiskSpace {
         self.since.lock().map(|since| since.elapsed())
     }
 
-    /// Whether there is too little space, or will be soon: the disk has none for the segment after the next one.
+    /// Whether space is low already, or the disk could not hold one more segment.
     pub fn is_short(&self) -> bool {
         self.short_for().is_some() || self.ensure_free(SEGMENT_BYTES).is_err()
     }

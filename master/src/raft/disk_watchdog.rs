@@ -15,11 +15,10 @@ const STALL_THRESHOLD: Duration = Duration::from_millis(DISK_HUNG_MS);
 #[derive(Debug)]
 pub struct DiskWatchdog {
     opened: Instant,
-    /// Start of the current operation, in milliseconds after `opened` plus one; 0 if idle.
+    /// Start of the current operation according to `now`, which is never 0; 0 if idle.
     began: AtomicU64,
     /// How long the complete operations took.
     pub times: SharedHistogram,
-    /// Number of log entries that each of these operations has written.
     pub entries: SharedHistogram,
 }
 

@@ -165,7 +165,6 @@ fn write_part(out: &mut DirectWriter, part: &[u8]) -> io::Result<()> {
 pub struct Images {
     disk_space: Arc<DiskSpace>,
     current: Mutex<Option<Snapshot>>,
-    /// When the current image was written.
     written: Mutex<Option<SystemTime>>,
     next: AtomicU64,
 }
@@ -213,8 +212,8 @@ impl Images {
         snapshot
     }
 
-    /// Writes an image of a state. It becomes the current one, unless a later one was installed meanwhile.
-    /// Returns the current one. Takes as long as the disk needs.
+    /// Writes an image of `state` and makes it current, unless a later image was installed meanwhile. Returns
+    /// the current image. Blocks on the disk.
     pub fn make(&self, meta: &SnapshotMeta, state: &Metadata) -> io::Result<Snapshot> {
         let alone = self.disk_space.writing();
         let mut out = begin(direct::open(&self.disk_space.temporary_image_path())?, meta)?;
@@ -247,7 +246,8 @@ impl Images {
         Ok(Incoming { out: begin(file, meta)?, temporary })
     }
 
-    /// Makes an image the current one, and returns its state. One that was not received here is copied first.
+    /// Makes an image current, and returns its state. An image that did not come from `receive` is copied
+    /// first.
     pub fn install(&self, meta: &SnapshotMeta, image: &Image) -> io::Result<Metadata> {
         let copied;
         let image = match &image.temporary {

@@ -56,7 +56,6 @@ struct WriteRequest {
     records: Vec<(u8, Vec<u8>)>,
     /// The indexes of the log entries in `records`.
     entries: Option<RangeInclusive<u64>>,
-    /// Entries from this index on are removed.
     truncated: Option<u64>,
     /// Entries up to this index are purged.
     purge: u64,
@@ -65,7 +64,6 @@ struct WriteRequest {
 
 #[derive(Clone)]
 pub struct LogStore {
-    /// The id of the master.
     id: u64,
     dir: PathBuf,
     /// The segment that was last read for old entries.
@@ -95,7 +93,6 @@ struct Writer {
     offset: u64,
     next_batch: u64,
     purged: u64,
-    /// The last index of the log.
     end: u64,
     /// The commit position that the log contains.
     committed: Option<LogId>,

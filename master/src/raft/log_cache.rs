@@ -18,8 +18,8 @@ const EVICTIONS_PER_ENTRY: usize = 4;
 #[derive(Clone, Copy, Debug)]
 struct SegmentInfo {
     sequence: u64,
-    /// The lowest and highest index of its entries that still belong to the log. If there are none, `last` is
-    /// the lower one.
+    /// The lowest and highest index of the segment's entries that are still in the log; `last < first` if
+    /// none is.
     first: u64,
     last: u64,
     /// Written bytes.
@@ -115,9 +115,8 @@ impl LogCache {
         Some(oldest)
     }
 
-    /// Evicts entries of older segments, in proportion to the number just added, but none from the last
-    /// committed one on. Entries that are not committed may be truncated, and then the log ends at the
-    /// committed one.
+    /// Evicts entries of older segments, in proportion to the number `added`. The last committed entry and
+    /// all later ones stay, since a truncation can make any of them the end of the log.
     pub fn evict(&mut self, added: usize) {
         let Some(at) = self.segments.len().checked_sub(SEGMENTS_IN_MEMORY + 1) else { return };
         let old = self.segments.range(..=at).map(|info| info.last).max().unwrap_or(0);

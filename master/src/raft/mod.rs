@@ -109,12 +109,12 @@ pub fn config(time_scale: u64) -> Arc<Config> {
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
         replication_lag_threshold: BEHIND_ENTRIES,
-        // A master that was cut off first asks the others whether they would vote for it, without raising its term.
-        // They refuse while they hear from the leader, so it does not disturb that one when it returns.
+        // Without pre-votes, a partitioned master would raise its term, and depose the leader when it
+        // returns.
         enable_pre_vote: Some(true),
-        // A follower that was started from an older copy of its directory gets the entries again that it
-        // lacks. Otherwise its leader would stop, or send it nothing more. If no leader has them, the stores
-        // notice it (`StoreRequest::CheckLog`).
+        // Resend entries to a follower that was started from an older copy of its directory. Otherwise the
+        // leader would stop, or stop replicating to that follower. If no leader has the entries, the stores
+        // notice (`StoreRequest::CheckLog`).
         allow_log_reversion: Some(true),
         // A restarted leader must be elected again, because it counts the leases of stores from the beginning
         // of its leadership.

@@ -61,12 +61,10 @@ impl Message for RaftReply {
     const KIND: Kind = Kind::RaftReply;
 }
 
-/// Maximum number of appends in flight to one follower.
 const PIPELINE: usize = 64;
 /// If an append is not answered within this time, the stream of appends ends.
 const APPEND_LIMIT: Duration = Duration::from_millis(1500);
-/// A new commit position waits this long for entries with which it can be sent to a follower: alone it costs
-/// each master as much as an entry does.
+/// How long a new commit position waits to piggyback on entries. Sent alone, it costs as much as an entry.
 const COMMIT_HOLD: Duration = Duration::from_millis(5);
 /// How long a follower has to accept a part of a snapshot.
 const SNAPSHOT_LIMIT: Duration = Duration::from_secs(30);
@@ -148,7 +146,6 @@ pub struct RaftClient {
     target: u64,
     peers: Arc<Peers>,
     conn: Option<Conn>,
-    /// When the last attempt to connect failed.
     failed: Option<tokio::time::Instant>,
     acknowledged: Arc<Acknowledged>,
     followers: Arc<Followers>,
@@ -186,8 +183,8 @@ impl RaftClient {
         match &self.conn {
             Some(conn) if !conn.is_closed() && self.peers.may_use(self.target, conn) => Ok(conn.clone()),
             _ => {
-                // The host of a dead master refuses connections at once. openraft's own pause is in the
-                // stream of entries, which begins only when there is a connection.
+                // Avoid a busy loop: a dead master's host refuses connections at once, and openraft backs off
+                // only in the stream of entries, which needs a connection.
                 if let Some(failed) = self.failed {
                     tokio::time::sleep_until(failed + REDIAL).await;
                 }
@@ -388,9 +385,8 @@ fn accepts(response: &AppendEntriesResponse<TypeConfig>) -> bool {
     !matches!(response, AppendEntriesResponse::HigherVote(_))
 }
 
-/// Drops appends that contain only a new commit position and are soon followed by another append, which
-/// contains it, too. The answer to that one counts for both. Appends to a deferred follower are held back,
-/// and what arrives meanwhile is sent with the next one.
+/// Drops an append that carries only a commit position if another append follows soon, since the later append
+/// carries the position too. Also delays appends to a deferred follower, so that entries accumulate.
 fn coalesce_appends<S>(
     input: S,
     target: u64,

@@ -54,10 +54,9 @@ impl Peers {
         }
     }
 
-    /// Whether Raft may send something to a member by this connection. The log contains the authority's private
-    /// key, but only from the moment on in which no master calls another one without TLS any more
-    /// (`certificates/enable.rs`). A connection with this master's earlier certificate is refused when a
-    /// rotation has ended (`rotation.rs`).
+    /// Whether Raft may send to member `id` over this connection. Plain connections must be out of use before
+    /// the authority's private key enters the log (`certificates/enable.rs`). A connection with this master's
+    /// old certificate would be refused after a rotation (`rotation.rs`).
     pub fn may_use(&self, id: u64, conn: &Conn) -> bool {
         let credentials = &self.introduction.credentials;
         match conn.identity() {
@@ -100,13 +99,13 @@ impl Peers {
         }
     }
 
-    /// Why this master and another one refused to connect the last time, if one of them did.
+    /// The error of the last connection to master `id`, if either side refused it.
     pub fn problem_of(&self, id: u64) -> Option<String> {
         self.problems.lock().get(&id).cloned()
     }
 
-    /// Notes whether a master speaks TLS. Logs once why a master is refused, or refuses. One that does not
-    /// answer is not logged, because it may be restarting.
+    /// Records whether a peer speaks TLS, and logs each new refusal. Silence is not logged: the peer may be
+    /// restarting.
     fn record_outcome(&self, id: u64, dialled: DialResult) -> DialResult {
         let mut problems = self.problems.lock();
         match &dialled {

@@ -10,7 +10,6 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Bytes of a segment.
 pub(super) const SEGMENT_BYTES: u64 = 16 * 1024 * 1024;
 /// First bytes of a batch. The second version has commands with owners, links and inodes.
 pub(super) const MAGIC: u32 = u32::from_le_bytes(*b"CRL2");
@@ -18,7 +17,6 @@ pub(super) const MAGIC: u32 = u32::from_le_bytes(*b"CRL2");
 pub(super) const MAGIC_V1: u32 = u32::from_le_bytes(*b"CRNR");
 pub(super) const HEADER_BYTES: usize = 32;
 
-/// The tags of records.
 pub(super) const VOTE: u8 = 1;
 pub(super) const ENTRY: u8 = 2;
 pub(super) const TRUNCATE: u8 = 3;
@@ -29,8 +27,8 @@ pub(super) fn path(dir: &Path, sequence: u64) -> PathBuf {
     dir.join(format!("{sequence:012}.log"))
 }
 
-/// The entries of a segment, with their lengths in bytes. If the segment is overwritten meanwhile, those
-/// before the new data.
+/// The entries of a segment, with their lengths in bytes. The result is incomplete if the segment is reused
+/// during the read.
 pub(super) fn entries(dir: &Path, sequence: u64) -> io::Result<BTreeMap<u64, (RaftEntry, usize)>> {
     let mut cache = LogCache::default();
     let path = path(dir, sequence);

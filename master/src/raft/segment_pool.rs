@@ -91,7 +91,7 @@ impl SegmentPool {
         if self.len() > 0 {
             return Ok(());
         }
-        // A log that was closed in this process may still be creating one, so each has a name of its own.
+        // File names are unique, because a closed log in this process may still be creating a segment.
         static NUMBER: AtomicU64 = AtomicU64::new(0);
         let path = self.dir.join(format!("new-{}.spare", NUMBER.fetch_add(1, Ordering::Relaxed)));
         if let Err(error) = self.disk_space.ensure_free(SEGMENT_BYTES).and_then(|()| zero(&path)) {

@@ -22,8 +22,7 @@ pub type LastEntry = Arc<Mutex<Option<LogEntry>>>;
 
 /// Pause before another attempt to write an image to a disk that was full.
 const DISK_FULL_RETRY_DELAY: std::time::Duration = std::time::Duration::from_secs(5);
-/// Niceness of threads that write images or free old ones. A few seconds more do not matter to them, but
-/// would to clients.
+/// Niceness of the threads that write images or free old states, so that they do not delay clients.
 const NICE: i32 = 5;
 
 #[derive(Clone, Default)]

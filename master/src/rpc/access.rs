@@ -421,9 +421,10 @@ impl Rpc {
         self.change_access(AccessCommand::Rotate { authority }).await
     }
 
-    /// Ends trust in the earlier authority. A master that lacks the latest authority could not verify the
-    /// others afterwards, one without a new key would leave the cluster to whoever has the old one, and chunkservers
-    /// and clients without a certificate of the latest authority lose their access.
+    /// Ends trust in the earlier authority. Refused unless:
+    /// - all masters have the latest authority, without which they could not verify each other;
+    /// - all masters have new keys, since a stolen old key would stay valid;
+    /// - all other members have new certificates, or `anyway` accepts that they lose access.
     async fn finish_rotation(&self, anyway: bool) -> Served {
         let Some(group) = self.leader.members() else { return deny(Code::NotLeader, "") };
         if let Some((id, _)) = group.all.iter().find(|(_, member)| !member.has_caught_up()) {

@@ -27,7 +27,8 @@ impl Rpc {
         match report.config.code() {
             None => report.config.wait_ms = self.wait_ms(handle),
             Some(_) => {
-                // A damaged strip is rebuilt on its store. An audit asks for that before the job is in the log.
+                // A damaged strip is rebuilt on its own store. An audit needs that target before the job is
+                // in the log.
                 let observations = &self.leader.observations;
                 let mut strips = report.config.members.iter().zip(handle.strips());
                 let damaged = strips.find(|(id, strip)| observations.corrupt_copies_of(*strip).contains(id));

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
-/// Minimum length of a piece in bytes, except for the last one. None is twice as long.
+/// Minimum length of each piece but the last. Pieces are shorter than twice this length.
 const PIECE_BYTES: usize = 512 * 1024;
 /// Pieces that are encoded in advance.
 const PIECES_AHEAD: usize = 2;

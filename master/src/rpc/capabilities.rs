@@ -105,15 +105,16 @@ fn configs(reply: &MasterReply) -> Vec<&ChunkConfig> {
     }
 }
 
-/// Adds capabilities to an answer that names chunks. The client may write to those that belong to a present file
-/// within its directory. It may read the others, which belong to snapshots, if authorization and reply used the same state.
+/// Adds capabilities for the chunks in a reply. Chunks of current files in the client's directory are
+/// writable. Other chunks belong to snapshots, and are readable only if the request was authorized against
+/// the state that the reply was read from.
 pub(super) fn with_capabilities(
     state: &Metadata,
     limits: &Limits,
     is_authorized_with_reply: bool,
     reply: MasterReply,
 ) -> MasterReply {
-    // The newest secret is still being distributed.
+    // Sign with the second newest secret: the newest may not have reached all stores.
     let secrets = state.access().secrets();
     let Some((number, _, secret)) = secrets.get(1).or(secrets.first()) else { return reply };
     let mut keys = std::collections::BTreeMap::new();

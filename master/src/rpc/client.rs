@@ -64,9 +64,8 @@ fn for_client(reply: StoreReply) -> MasterReply {
 }
 
 impl Rpc {
-    /// With a full disk, only changes that do not make the state larger are carried out, as long as the log
-    /// has space for them. Others are refused, unless they were carried out before. The last part of the log
-    /// is for the cluster itself: leases, and replicas of chunks.
+    /// On a full disk, refuses changes that grow the state. Once only `LOG_RESERVED_BYTES` are left, refuses
+    /// all changes. A retry of an applied change is let through.
     async fn refuse_if_disk_is_full(&self, request: RequestId, grows: bool) -> Served<()> {
         // A follower does not refuse here, but names the leader later.
         let short_for = self.leader.leading_term().and_then(|_| self.master.disk_space.short_for());
@@ -241,9 +240,8 @@ impl Rpc {
         }
     }
 
-    /// Refuses a request that needs a later state machine version than the cluster's. Only the leader knows that: a new master
-    /// has an empty state, and the client would take its refusal for final while the leader carries out the
-    /// change.
+    /// Refuses a request that needs a later state machine version than the cluster's. Only the leader may
+    /// refuse: a new master's state is still empty, and the client would take its refusal as final.
     pub(super) async fn require_version(&self, rules: u16) -> Served<()> {
         if self.leader.state().rules() >= rules {
             return Ok(());
@@ -251,7 +249,7 @@ impl Rpc {
         self.query(|state| require(state.rules() >= rules, Code::UnknownVersion, UNSUPPORTED)).await
     }
 
-    /// Refuses to remove a store from the list that is still needed, unless this request has already done it.
+    /// Refuses to forget a store that is still needed. A retry of an applied request is let through.
     async fn check_forget_store(&self, request: RequestId, mutation: &Mutation) -> Served<()> {
         let Mutation::Forget { store } = mutation else { return Ok(()) };
         let check = |state: &Metadata| {
@@ -267,8 +265,8 @@ impl Rpc {
         Ok(read(&self.leader.state())?)
     }
 
-    /// A snapshot is complete when every store knows of it: writes that a primary accepts from then on come
-    /// after it. A store that does not answer loses its lease, and learns of the snapshot with the next one.
+    /// Waits until every store knows of the snapshots, so that all later writes are ordered after them. A
+    /// silent store loses its lease, and learns of the snapshots with its next lease.
     async fn wait_until_snapshot_is_known(&self, taken: Vec<SnapshotInfo>) -> Served {
         let number = taken.iter().map(|s| s.number).max().unwrap_or(0);
         let is_known =
@@ -297,8 +295,7 @@ impl Rpc {
         }
     }
 
-    /// A client cannot reach a primary. If that is dead or has been silent, another replica becomes the
-    /// primary.
+    /// A client cannot reach a primary. Replaces the primary if the leader also finds it dead or silent.
     async fn primary_silent(&self, handle: ChunkHandle, epoch: Epoch) -> Served {
         let term = self.leader.begin_if_new();
         self.leader.ensure_linearizable().await?;

@@ -9,7 +9,6 @@ use common::{ClientId, Code, LockRange, Lockable};
 use master_core::leader::{RangeState, WantedRange};
 use std::time::{Duration, Instant};
 
-/// Timeout of a long poll.
 const WAIT: Duration = Duration::from_millis(LOCK_WAIT_MS);
 
 /// What a mutation changes about claims.

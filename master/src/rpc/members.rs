@@ -37,8 +37,8 @@ fn refused(why: impl std::fmt::Display) -> Refusal {
 impl Rpc {
     pub(super) async fn change_masters(&self, change: MasterChange, force: bool) -> Served {
         self.leader.ensure_linearizable().await?;
-        // Each change is checked against the group as the one before has left it. The leader itself also
-        // records directories and addresses, which takes a moment.
+        // Serialize changes, so that each is checked against the result of the last. The leader also holds
+        // this lock briefly to record directories and addresses.
         let Ok(_turn) = tokio::time::timeout(CHANGE_LOCK_TIMEOUT, self.master.changes.lock()).await else {
             let why = "another change of the masters is under way; `cairn admin status` shows it";
             return deny(Code::MastersUnchanged, why);
@@ -62,8 +62,8 @@ impl Rpc {
         }
     }
 
-    /// The group, as soon as all its masters have answered or `is_enough` holds, and otherwise after a moment. Only masters that
-    /// answer from now on count as live, because one may have died just before.
+    /// Returns the group once all masters have answered, `is_enough` holds, or a short timeout expires. Only
+    /// answers from now on make a master live, since it may have just died.
     pub(super) async fn members_when(
         &self,
         is_enough: impl Fn(&Members) -> bool,
@@ -185,8 +185,8 @@ impl Rpc {
 
     async fn remove_master(&self, id: u64, force: bool) -> Result<(), Refusal> {
         let who = Principal::Master(id);
-        // A master with a certificate can be outside the group: it has only joined, or an earlier leader has changed
-        // the group and not answered, and the client repeats its request.
+        // An admitted master may be outside the group: it was not added yet, or this request is a retry of a
+        // removal that an earlier leader began.
         let was_admitted = self.leader.state().was_assigned(who);
         if !was_admitted || members(&self.leader.raft).contains_key(&id) {
             self.leave_group(id, force).await?;

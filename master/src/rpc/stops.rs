@@ -12,7 +12,7 @@ use master_core::{Answer, Command, Reply};
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 
-/// The masters forget a client that changes nothing for an hour, so an id is used for less.
+/// How long an idle client id is reused. The masters forget such an id after an hour.
 const ID_USED_FOR: Duration = Duration::from_secs(600);
 
 /// Serializes stop requests, so that each verdict accounts for all earlier stops. Holds the id and time of

@@ -48,7 +48,6 @@ impl Meter {
 
 pub struct PeerConn {
     pub peer: Peer,
-    /// The origin of the meter's seconds.
     origin: Instant,
     usage: Mutex<ConnectionUsage>,
 }

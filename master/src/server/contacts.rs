@@ -41,7 +41,7 @@ impl Contacts {
         self.is_new || self.started.elapsed() >= quiet
     }
 
-    /// How long leases of caches may still last that this master has granted before it was restarted.
+    /// The longest time left on cache leases that this master granted before its restart.
     pub fn unknown_leases_left(&self) -> Option<Duration> {
         let quiet = Duration::from_millis(ELECTION_MS_MAX * self.time_scale);
         quiet.checked_sub(self.started.elapsed()).filter(|_| !self.is_new)

@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-/// For this long all samples are kept, and after that one of `DOWNSAMPLING_FACTOR`. An hour then takes 80 KB a store
-/// instead of 260.
+/// Of older samples, only one in `DOWNSAMPLING_FACTOR` is kept. An hour then takes 80 KB per store, not 260
+/// KB.
 const FULL_RESOLUTION_FOR: Duration = Duration::from_secs(600);
 const DOWNSAMPLING_FACTOR: u64 = 6;
 /// Maximum age of a sample.

@@ -9,7 +9,6 @@ use std::mem::{Discriminant, discriminant};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The name of an enum's variant.
 pub fn variant(value: &impl Debug) -> String {
     let text = format!("{value:?}");
     text.split(|c: char| !c.is_ascii_alphanumeric()).next().unwrap_or_default().to_owned()
@@ -40,7 +39,6 @@ impl<T: Debug> Variants<T> {
     }
 }
 
-/// Size of the table of refusal counters, which is indexed by `Code`.
 const CODES: usize = 128;
 
 /// Counters since the start of the process.

@@ -6,7 +6,6 @@ use common_net::Conn;
 use futures::future::join_all;
 use std::time::Duration;
 
-/// How long each master may take to answer.
 const LIMIT: Duration = Duration::from_secs(1);
 
 /// The number of a log entry, and the state's digest after it, as in `Status::digest`.

@@ -1,6 +1,6 @@
-//! A leader hands over before it fails: when it is told to stop, when the disk of its log hangs, and when its
-//! disk is full. With a hung disk, its followers are still a majority, but both are needed, and entries that
-//! it cannot write fill its memory. With a full disk, the other masters may still have space.
+//! A leader hands over when it is told to stop, and when its disk hangs or is full. With a hung disk, each
+//! commit would need both followers, and unwritten entries would fill the leader's memory. With a full disk,
+//! another master may still have space.
 
 use crate::leader::{Leader, NotOffered};
 use crate::raft::disk_space::DiskSpace;
@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const TICK: Duration = Duration::from_millis(50);
-/// The next leader must answer within `HANDOVER_MS` divided by this. If all disks are slow, another leader does
-/// no better.
+/// A successor's latency must be below `HANDOVER_MS / LATENCY_DIVISOR`: a handover is useless if all disks
+/// are slow.
 const LATENCY_DIVISOR: u32 = 4;
 /// How often a master with a full disk retries to reserve space.
 const DISK_SPACE_TICK: Duration = Duration::from_secs(1);

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// How long the masters have for one answer.
 const LIMIT: Duration = Duration::from_secs(10);
 
 /// Runs until this master is a member of a group.

@@ -1,5 +1,5 @@
-//! Run by the leader: finds the latest state machine version that all masters know, and writes it to the log.
-//! The version applies from that entry on, whichever master applies the log, and whenever.
+//! Run by the leader: logs the latest state machine version that all masters know. The version takes effect
+//! at that entry, so every replay of the log gives the same state.
 
 use crate::server::Master;
 use futures::future::join_all;

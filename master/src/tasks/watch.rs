@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 /// The shortest and the longest pause between two reports.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// Within these bounds, the pause is this many times as long as the last report took.
+/// The pause is this multiple of the last report's duration, clamped to `PAUSE_MIN..=PAUSE_MAX`.
 const PAUSE_FACTOR: u32 = 50;
 /// How often a follower checks whether it has become the leader.
 const FOLLOWER_PAUSE: Duration = Duration::from_millis(200);

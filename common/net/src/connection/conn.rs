@@ -27,8 +27,8 @@ fn timeout_error(addr: &str, limit: Duration) -> NetError {
 
 /// The payload of a frame, in parts.
 pub type Payload = Vec<Bytes>;
-/// In-flight requests by number: the channel for the reply, and a `Progress` that the reply updates even if
-/// the caller has timed out.
+/// In-flight requests by number, each with its reply channel and an optional `Progress` to update on the
+/// reply.
 type Pending = Mutex<Option<HashMap<u64, (oneshot::Sender<Frame>, Option<Progress>)>>>;
 
 struct ConnState {

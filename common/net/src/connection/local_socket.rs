@@ -68,8 +68,8 @@ pub fn connect(addr: SocketAddr) -> Option<TcpStream> {
     connect_if(addr, |socket| check_user(socket).is_ok())
 }
 
-/// Like `connect`, for callers that verify the server's certificate. Another process may have taken the
-/// server's name, and may pass everything on to the server.
+/// Like `connect`, but accepts a listener of any user. The caller must verify the server's certificate, since
+/// the listener may be an impostor or a relay.
 pub fn connect_any_user(addr: SocketAddr) -> Option<TcpStream> {
     connect_if(addr, |_| true)
 }
@@ -121,15 +121,15 @@ fn process_fingerprint(pid: u32, name: Option<SocketAddrAny>) -> u64 {
     }
 }
 
-/// The process at the other end of a connection, as `Header.request` of a caller's `Hello` names it. 0 if the
-/// connection uses no unix socket. The server repeats the number if it `is_this_process`. Then no other process
-/// is between them, and both continue without TLS.
+/// The fingerprint of the process at the other end of a unix socket; 0 for TCP. A caller sends it in the
+/// `Header.request` of its `Hello`, and the server echoes it if `is_this_process`. That proves that no relay
+/// is between them, so both continue without TLS.
 pub fn other_process(socket: impl AsFd) -> u64 {
     let process = || process_fingerprint(peer_pid(&socket), getpeername(&socket).ok().flatten());
     if is_near(&socket) { process() } else { 0 }
 }
 
-/// Whether the caller at the other end of `socket` has named this process, and is connected to it directly.
+/// Whether the fingerprint `named` is this process's, which means that the caller is connected directly.
 pub fn is_this_process(socket: impl AsFd, named: u64) -> bool {
     named != 0 && named == process_fingerprint(std::process::id(), getsockname(&socket).ok())
 }

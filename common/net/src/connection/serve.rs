@@ -302,8 +302,8 @@ async fn answer_requests(
     }
 }
 
-/// Whether a caller may send frames of this kind at all. An incomplete frame takes the memory of a whole one, and those
-/// between masters can have 16 MiB.
+/// Whether a caller may send frames of this kind. Only masters may send large kinds (up to 16 MiB), since
+/// memory for a whole frame is allocated when its header arrives.
 fn may_send(caller: &PeerIdentity, kind: Kind) -> Result<(), Code> {
     let may = match caller {
         PeerIdentity::Open | PeerIdentity::Member { who: Principal::Master(_), .. } => true,

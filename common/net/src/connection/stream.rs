@@ -98,7 +98,6 @@ impl ReadHalf {
         self.socket.last_received = Some(last_received);
     }
 
-    /// Whether the data is encrypted.
     pub fn is_secured(&self) -> bool {
         self.tls.is_some()
     }
@@ -133,7 +132,7 @@ fn write(stream: &TcpStream, tls: &mut Option<Box<Outgoing>>, parts: &[IoSlice])
 }
 
 impl WriteHalf {
-    /// Writes without waiting. If `has_unsent` then, a later write or flush must send the rest.
+    /// Writes without waiting. If `has_unsent` is true afterwards, a later write or flush must send the rest.
     pub(crate) fn try_write_vectored(&mut self, parts: &[IoSlice]) -> io::Result<usize> {
         write(&self.stream, &mut self.tls, parts)
     }

@@ -33,8 +33,8 @@ impl StoreKey {
         self.secret.clone()
     }
 
-    /// Allows a client to read one chunk in one epoch, or also to write it. `number` is that of the masters' secret.
-    /// Epoch 0 means any epoch to a store, so nothing may be signed for it.
+    /// Signs a capability to read, or also write, one chunk in one epoch. `number` identifies the masters'
+    /// secret. `epoch` must not be 0, which stores treat as any epoch.
     pub fn make(
         &self,
         number: u8,

@@ -2,8 +2,7 @@
 
 use rustix::process::{Resource, getrlimit};
 
-/// Connections may use the limit on open files divided by this. The rest is reserved, because a log that
-/// cannot open its next file fails.
+/// At most one in this many file descriptors is a connection. A log fails if it cannot open its next file.
 const FILES_PER_CONN: u64 = 4;
 
 /// How many files this process may have open.
@@ -11,8 +10,8 @@ pub fn open_max() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
-/// The number of connections that a port may accept, if `wanted` are desired, `files` may be open, and there
-/// are `ports` ports.
+/// The connection limit of each of `ports` ports: `wanted`, unless the limit of `files` descriptors requires
+/// less.
 pub fn conns_max(wanted: usize, files: u64, ports: u64) -> usize {
     wanted.min((files / FILES_PER_CONN / ports).max(1) as usize)
 }

@@ -2,10 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-/// Resolves a directory that is named in a configuration file. A relative path begins at the directory of
-/// that file, so that a server and its data can be moved or copied together. Earlier builds began at the
-/// working directory: if only that one contains a server's directory, which is recognised by `file`, it is
-/// used.
+/// Resolves `path` relative to the directory of the file `config`, so that a server and its data can be moved
+/// together. Earlier builds resolved it relative to the working directory; that location is used if it alone
+/// contains the marker `file`.
 pub fn beside(config: &Path, path: &Path, file: &str) -> PathBuf {
     let own = config.parent().unwrap_or(Path::new("")).join(path);
     if !own.join(file).exists() && path.join(file).exists() { path.to_owned() } else { own }

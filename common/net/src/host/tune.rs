@@ -5,8 +5,7 @@ use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::time::Duration;
 
-/// Preferred congestion control algorithms; without them the system's default stays. They send data as it
-/// comes. BBR, a common default, paces each connection by timers, and fills a fast short link only by half.
+/// In order of preference. BBR, a common default, paces by timers and fills only half of a fast local link.
 const CONGESTION: [&[u8]; 2] = [b"cubic", b"reno"];
 
 /// Idle time before the first TCP keepalive probe.
@@ -20,10 +19,9 @@ const TCP_USER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Sets the options of a socket that will connect or listen. Accepted connections inherit them.
 ///
-/// Linux repeats a lost packet after 200 ms at the earliest if nothing is sent after it, as is common with
-/// small messages. A shorter time (`TCP_RTO_MIN_US`, Linux 6.15) would help these, but not bulk data: on a
-/// full link packets wait in queues for tens of milliseconds, and early repetitions fill it even more. An
-/// accepted socket does not know yet which of the two it will carry.
+/// The minimum retransmission timeout stays at 200 ms. A lower `TCP_RTO_MIN_US` (Linux 6.15) would help small
+/// messages, but cause spurious retransmissions of bulk data on a full link. A listener does not know which
+/// of the two a connection will carry.
 pub fn tune(socket: SockRef<'_>) -> io::Result<()> {
     socket.set_tcp_nodelay(true)?;
     // Keep the default if the system lacks or forbids both algorithms.

@@ -119,12 +119,12 @@ fn reason(refusal: &Refusal) -> String {
     if refusal.about.is_empty() { refusal.to_string() } else { refusal.about.clone() }
 }
 
-/// Requests a certificate, and writes the credential file at `path`. If the file has a certificate of this
-/// cluster already, nobody is asked. After a crash or a lost answer the call can be repeated, also with another
-/// token: the masters then give the same number again, since the key is saved before they are asked.
+/// Requests a certificate and writes the credential file at `path`, unless the file already has a certificate
+/// of this cluster. The key is saved before the request, so a retry yields the same member, even with another
+/// token.
 ///
 /// # Errors
-/// The host is no member, unless an answer was lost.
+/// The host was not admitted, or the answer was lost.
 pub fn join<'a>(token: &'a Token, role: Role, path: &'a Path) -> BoxFuture<'a, Result<Principal, JoinError>> {
     Box::pin(obtain_certificate(token, role, path))
 }

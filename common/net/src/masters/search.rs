@@ -146,7 +146,8 @@ impl Masters {
         let mut kept = None;
         let mut pause = BACKOFF_MIN;
         loop {
-            // A master that was removed, and starts from an old copy of its data, may believe that it leads.
+            // Ask a former member only when all current members are silent: started from an old copy of its
+            // data, it may believe that it leads.
             while !self.addrs.is_known(addr)
                 && search.last_reply.quiet() < self.round_trip().for_reply(TRY_CONFIGURED_AFTER)
             {

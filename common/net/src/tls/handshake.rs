@@ -15,7 +15,6 @@ static PERMITS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| {
 /// A connection after a step of its handshake.
 pub struct HandshakeStep {
     pub tls: Tls,
-    /// Bytes to send to the peer.
     pub send: Vec<u8>,
     /// Received bytes that were not consumed: an incomplete record.
     pub rest: Vec<u8>,

@@ -1,7 +1,7 @@
 //! Holds new certificates back until the masters accept them. The leader signs by the state, but each master
 //! verifies callers by its credential file, which follows the state a moment later, or after its next start.
 //! So at the beginning of a rotation a master would refuse a new certificate, and at the end it would show
-//! one that the new member cannot verify. Members take both as final.
+//! one that the new member cannot verify. Members retry neither failure.
 
 use crate::server::Master;
 use common::wire::Caller;

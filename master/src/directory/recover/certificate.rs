@@ -29,8 +29,8 @@ pub struct Certificate {
 }
 
 impl Certificate {
-    /// Signs a certificate with the private key in the recovered state. Without one, the new master shows the certificate of a
-    /// lost master until the rotation ends that the recovery begins. `None` in an open cluster.
+    /// Signs a certificate with the private key in the recovered state. Without that key, the new master
+    /// borrows a lost master's certificate until the authority has been rotated. `None` in an open cluster.
     ///
     /// # Errors
     /// There is neither a private key nor a usable file.

@@ -13,7 +13,6 @@ use maud::{Markup, html};
 const TOP_ROWS: usize = 5;
 /// Maximum number of rows on the clients page.
 const CLIENTS_MAX: usize = 200;
-/// A point in a chart of the day stands for this many minutes.
 const POINT_MINUTES: usize = 5;
 
 /// The charts. `minutes` has each minute with its age.

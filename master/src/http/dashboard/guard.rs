@@ -59,7 +59,8 @@ fn owners(table: &str, from: u16, to: u16) -> Vec<u32> {
         else {
             return None;
         };
-        // A closed socket has no inode, and seems to be root's. With equal ports, the master's own end would count.
+        // Skip closed sockets, which have no inode and appear to be root's. With equal ports, the master's
+        // own socket would match too.
         (port(local) == Some(from) && port(remote) == Some(to) && inode != "0" && from != to)
             .then(|| user.parse().ok())?
     };

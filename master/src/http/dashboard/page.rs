@@ -14,7 +14,6 @@ use maud::{DOCTYPE, Markup, html};
 
 /// A problem is marked as new for this time, in milliseconds.
 const NEW_MS: u64 = 60_000;
-/// Maximum number of stores in the table.
 const STORES_MAX: usize = 200;
 
 /// The pages in the navigation bar.

@@ -244,8 +244,8 @@ impl ClusterReport {
         (up().map(|store| store.capacity).sum(), up().map(|store| store.used).sum())
     }
 
-    /// The rack with the least free bytes, and their number, if it has less than half of the mean. When it is full,
-    /// replicas share the other racks.
+    /// The rack with the least free space and its free bytes, if these are less than half the mean of all
+    /// racks.
     pub fn smallest_rack(&self) -> Option<(&str, u64)> {
         let mut racks: BTreeMap<&str, u64> = BTreeMap::new();
         for store in self.stores.iter().filter(|store| store.up) {

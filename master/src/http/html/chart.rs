@@ -28,7 +28,6 @@ pub struct Mark {
     pub to: f64,
     /// `failure`, `repair`, `pause` or `step`: its name in the legend, and its class in the style sheet.
     pub kind: &'static str,
-    /// The tooltip.
     pub text: String,
 }
 
@@ -46,7 +45,7 @@ pub struct Chart {
     pub is_logarithmic: bool,
 }
 
-/// The end of an axis for values up to this one: 1, 2 or 5 times a power of ten.
+/// Rounds `most` up to 1, 2 or 5 times a power of ten.
 fn end_of_axis(most: f64) -> f64 {
     let power = 10f64.powi(most.max(1.0).log10().floor() as i32);
     [1.0, 2.0, 5.0].map(|step| step * power).into_iter().find(|end| *end >= most).unwrap_or(10.0 * power)

@@ -7,7 +7,7 @@ pub fn time(wall_ns: i64) -> String {
     chrono::DateTime::from_timestamp_nanos(wall_ns).format("%Y-%m-%d %H:%M:%S UTC").to_string()
 }
 
-/// A time in the largest unit that fits. Days are written like other whole numbers.
+/// Formats a duration in the largest unit that fits.
 pub fn age(ms: u64) -> String {
     match ms / 86_400_000 {
         days @ 2.. => format!("{} days", whole(days)),
@@ -24,7 +24,7 @@ pub fn duration(us: Option<u64>) -> String {
     }
 }
 
-/// A number with a comma before each three digits.
+/// Formats a number with thousands separators.
 pub fn whole(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();
