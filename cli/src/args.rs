@@ -128,9 +128,9 @@ pub enum Command {
     },
 }
 
-/// The command line of this process. If it is wrong or asks for help, the process ends.
+/// Parses the command line. Exits the process after a usage error or `--help`.
 pub fn parse() -> Cairn {
-    // The layout of the help takes time, so it is made only if something is to be printed.
+    // The custom help layout is slow to build, so try the plain parser first.
     Cairn::try_parse()
         .or_else(|_| Cairn::from_arg_matches(&help::command().try_get_matches()?))
         .unwrap_or_else(|error| with_admin_command(error).exit())

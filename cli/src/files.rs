@@ -179,8 +179,8 @@ fn print_entry(full: &[u8], entry: &Entry, form: &mut ListFormat) {
     println!("{}{owner} {size:>12} {time} {name}{slash}{target}", format_mode(attr));
 }
 
-/// Makes a directory. As for mkdir(1), links to directories above it are followed, and with `parents` the path itself
-/// may be one.
+/// Creates a directory. Like mkdir(1), follows symbolic links among its ancestors. With `parents`, also
+/// accepts an existing directory or a link to one.
 async fn mkdir(client: &Client, typed: &OsStr, parents: bool) -> anyhow::Result<()> {
     if parents
         && let Ok((_, attr)) = follow(client, typed).await

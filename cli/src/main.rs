@@ -50,8 +50,8 @@ fn main() -> ExitCode {
     }
 }
 
-/// Raises the limit of open files to what the system allows. Servers have one open for each connection and
-/// each segment of their disks. The usual limit of 1,024 is meant for programs that do not ask for more.
+/// Raises the soft limit on open files to the hard limit. Servers need a descriptor for each connection and
+/// disk segment, so the usual 1,024 are too few.
 fn raise_open_files() -> std::io::Result<()> {
     let limit = getrlimit(Resource::Nofile);
     if limit.current == limit.maximum {
@@ -88,8 +88,8 @@ fn init_process(command: &Command) -> anyhow::Result<Option<Log>> {
     Ok(Some(log))
 }
 
-/// Lets a service without a terminal ignore SIGHUP. That signal then comes from a program such as logrotate, and not from a
-/// terminal that closes.
+/// Makes a service without a terminal ignore SIGHUP, which can then only come from a program such as
+/// logrotate.
 fn survive_hangups(command: &Command) {
     let has_terminal = || std::fs::File::open("/dev/tty").is_ok();
     let survives = match command {

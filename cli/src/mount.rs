@@ -214,8 +214,8 @@ fn detach(args: &Mount, point: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Where a mount of this user logs if no file is named. Root's log must still be there after a restart of the
-/// machine, which empties the temporary directory. So it is in `/var/log`, unless the mount point is temporary, too.
+/// The default log path of a mount. Root logs to `/var/log`, which survives a reboot, unless the mount point
+/// is itself temporary. Other logs go to the temporary directory.
 fn log_path(point: &Path, user: u32) -> PathBuf {
     let (temporary, lasting) = (std::env::temp_dir(), Path::new("/var/log"));
     match user {
@@ -226,7 +226,7 @@ fn log_path(point: &Path, user: u32) -> PathBuf {
     }
 }
 
-/// The name of a mount's log. It is the same for each mount at this place, so that logs do not accumulate.
+/// The file name of a mount's log. Depends only on the mount point, so that logs do not accumulate.
 fn log_name(point: &Path) -> String {
     // Escape `-`, so that `/a/b` and `/a-b` get different logs.
     let point = point.to_string_lossy().replace('%', "%25").replace('-', "%2D").replace('/', "-");

@@ -93,8 +93,8 @@ pub fn translate(args: &mut Cairn) -> anyhow::Result<()> {
         arguments::default_to_working_directory(&mut args.command);
     }
     if let (Command::Fs(Fs::Undelete { .. }), Some(mount)) = (&args.command, here.mount(&table)) {
-        // Flush the mount's write-behind changes: the masters recall them when a directory is read, but not
-        // when the trash is. If the flush fails, the trash is still worth listing.
+        // Flush the mount's write-behind changes, so that recent deletions are in the trash. Unlike reading a
+        // directory, reading the trash does not force that. If the flush fails, list the trash anyway.
         let _ = mount.send_changes();
     }
     let mut paths = arguments::cluster_paths(&mut args.command);

@@ -111,7 +111,6 @@ pub struct TransferProgress {
     began: Instant,
     pub files: u64,
     pub bytes: u64,
-    /// Files that the target had already.
     skipped: u64,
     pub failures: Failures,
 }
@@ -132,7 +131,6 @@ impl TransferProgress {
         self.bar.set_style(style.expect("a fixed template"));
     }
 
-    /// Counts a file that the target has already.
     pub fn skip(&mut self, bytes: u64) {
         self.bar.inc(bytes);
         self.skipped += 1;

@@ -1,5 +1,5 @@
-//! Authenticates requests: signatures, and the copy of the S3 keys that they are checked with. This folder
-//! imports only `http`, and asks the cluster for nothing but the keys.
+//! Authenticates requests by their signatures, using a cache of the S3 keys. This folder imports only `http`,
+//! and asks the cluster only for the keys.
 
 pub(crate) mod keys;
 pub(crate) mod signature;

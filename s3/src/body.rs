@@ -21,7 +21,6 @@ use hyper::body::{Body, Incoming};
 /// A body as HTTP delivers it. A client that waits for `100 Continue` gets that at the first read.
 pub struct RawBody {
     incoming: Incoming,
-    /// Bytes received so far.
     pub received: u64,
     has_ended: bool,
 }
@@ -58,13 +57,14 @@ impl RawBody {
         self.incoming.size_hint().exact()
     }
 
-    /// The length of the data in a body that has not been read.
+    /// The length of the body without chunk framing. Must be called before the body is read.
     pub fn length(&self, head: &Head, payload: &Payload) -> Result<u64> {
         let (sent, decoded) = (self.announced(), head.header_number("x-amz-decoded-content-length")?);
         let lacks = |name| Kind::MissingContentLength.because(format!("the request lacks the header {name}"));
         match payload {
             Payload::Chunks { .. } => decoded.ok_or_else(|| lacks("x-amz-decoded-content-length")),
-            // Otherwise the lines between the chunks would be stored as data.
+            // The body is chunked but not declared so. Refuse it, or its chunk headers would be stored as
+            // data.
             _ if decoded.is_some() && decoded != sent => Err(Kind::InvalidRequest.because(
                 "a body in chunks needs a form of x-amz-content-sha256 that begins with STREAMING-",
             )),
@@ -73,7 +73,7 @@ impl RawBody {
     }
 }
 
-/// The data of a body. It can only be trusted after `finish`.
+/// Decodes and hashes a body. The data is unverified until `finish` succeeds.
 pub struct BodyReader<'a> {
     raw: &'a mut RawBody,
     decoder: Option<Decoder>,
@@ -113,7 +113,7 @@ impl<'a> BodyReader<'a> {
         BodyReader { raw, decoder, input, data, left: length, expected, hashing, signed_digest }
     }
 
-    /// The next data: whole blocks for as long as there are any, and then the rest as it arrives.
+    /// Returns the next full block. The tail that is shorter than a block is returned as it arrives.
     pub async fn next(&mut self) -> Result<Option<Bytes>> {
         if self.left == 0 {
             return Ok(None);
@@ -128,7 +128,7 @@ impl<'a> BodyReader<'a> {
             }
             Bytes::from_owner(block)
         };
-        // HTTP and the decoder both refuse more data than was announced.
+        // Cannot underflow: HTTP and the decoder both refuse more data than was announced.
         self.left -= data.len() as u64;
         if let Some((_, worker)) = &mut self.signed_digest {
             worker.update(&data).await;

@@ -1,4 +1,4 @@
-//! Takes a request through the checks that all have in common, to its operation.
+//! Runs the checks common to all requests, and then calls the operation.
 
 use crate::Shared;
 use crate::auth::signature::{Payload, Signature, needs_v4};
@@ -33,7 +33,7 @@ pub struct Connection {
     pub has_unread_body: AtomicBool,
 }
 
-/// An error ends the connection without an answer.
+/// Handles one request. Returning an error closes the connection without a response.
 pub async fn answer(connection: Arc<Connection>, request: Request<Incoming>) -> Result<Response<AnswerBody>> {
     let mut record = RequestRecord::new(&connection.shared.counts, connection.peer);
     let (parts, body) = request.into_parts();
@@ -59,7 +59,8 @@ pub async fn answer(connection: Arc<Connection>, request: Request<Incoming>) -> 
         answer.content = Content::Whole(Default::default());
     }
     connection.has_unread_body.store(!body.has_ended(), Ordering::Relaxed);
-    // `botocore` misreads the next answer on a connection on which it has waited for `100 Continue` in vain.
+    // Close the connection if the body is unread, or if an expected `100 Continue` was never sent: `botocore`
+    // would then misread the next response.
     if !body.has_ended() || (expects && body.received == 0) {
         answer = answer.with("connection", "close");
     }
@@ -91,7 +92,7 @@ impl Exchange<'_> {
         }
     }
 
-    /// No byte of the body is read before the signature has been checked.
+    /// Handles a signed request. The body is not read until the signature is verified.
     async fn signed(mut self, mut head: Head, target: Target, body: &mut RawBody) -> Result<Answer> {
         let shared = &self.connection.shared;
         let claim = Signature::take(&mut head, time::now().as_secs())?;
@@ -169,7 +170,7 @@ impl Exchange<'_> {
 fn public_operation(head: &Head, target: &Target) -> Result<Op> {
     let op = Op::of(head, target).ok().filter(|op| matches!(op, Op::GetObject | Op::HeadObject));
     let op = op.filter(|_| !public::is_in_snapshot(target)).ok_or_else(public::not_public)?;
-    // Otherwise a link could turn any public file into a page, or into a download with any name.
+    // `response-*` overrides headers, so a link could serve any public file as HTML, or under any file name.
     if head.query.keys().any(|name| name.starts_with("response-")) {
         return Err(Kind::InvalidRequest.because("the parameters response-* need a signed request"));
     }

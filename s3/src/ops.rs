@@ -51,7 +51,8 @@ pub struct Call {
     bucket: Bucket,
 }
 
-/// Each operation has its own allocation, or all requests would pay for the state of the largest.
+/// Runs an operation. Each future is boxed separately, so that a request does not allocate the size of the
+/// largest one.
 pub fn run(op: Op, call: Call, body: &mut RawBody) -> BoxFuture<'_, Result<Answer>> {
     match op {
         Op::ListBuckets => buckets::list(call).boxed(),
@@ -126,7 +127,7 @@ impl Call {
         Ok(self.document(body, Declared::of(&self.head)?).await?.0)
     }
 
-    /// Reads a body of XML. The permit stands for its memory.
+    /// Reads an XML body. Also returns the permit for the memory that the body takes.
     async fn document(&self, body: &mut RawBody, expected: Declared) -> Result<(Vec<u8>, Option<Reserved>)> {
         let length = body.length(&self.head, &self.payload)?;
         if length > DOCUMENT_BYTES_MAX {

@@ -23,9 +23,9 @@ const HEAD_BYTES_MAX: usize = 64 * 1024;
 /// A connection ends after this time without a byte, or without a complete head.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 const HANDSHAKE_MAX: Duration = Duration::from_secs(20);
-/// How long running requests get at a stop.
+/// How long a shutdown waits for running requests.
 const STOP_MAX: Duration = Duration::from_secs(30);
-/// For how long the body of a refused request is thrown away: in all, and after its last byte.
+/// Total and idle timeouts for discarding the body of a refused request.
 const LINGER_MAX: Duration = Duration::from_secs(20);
 const LINGER_IDLE_MAX: Duration = Duration::from_secs(2);
 
@@ -60,7 +60,7 @@ pub async fn serve(shared: &Arc<Shared>, listener: TcpListener, stop: impl Futur
     connections.shutdown().await;
 }
 
-/// The sender of `stopping` is dropped at a stop.
+/// Serves one connection. Dropping the sender of `stopping` signals shutdown.
 async fn run(connection: Connection, stream: TcpStream, mut stopping: watch::Receiver<()>) {
     // `set_nodelay` fails only if the connection has ended, which the first read notices.
     let _ = stream.set_nodelay(true);
@@ -104,8 +104,8 @@ where
     }
 }
 
-/// Many clients only read the answer when they have sent their body. Closing at once would reset the
-/// connection, and they would never learn why they were refused.
+/// Discards the rest of a refused request's body. Many clients read the response only after sending the body,
+/// so closing at once would reset the connection before they see the error.
 async fn linger(mut stream: impl AsyncRead + Unpin) {
     let mut buffer = vec![0; 64 * 1024];
     let discard =

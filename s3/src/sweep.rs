@@ -38,8 +38,8 @@ async fn sweep(shared: &Shared) -> client::Result<()> {
     Ok(())
 }
 
-/// The directories that can have uploads, each with a name for the log. A bucket takes its uploads along when it
-/// is moved, and only masters of earlier builds cannot tell where it is.
+/// The directories that may contain uploads, each with a name for the log. The masters also find buckets that
+/// were moved; with older masters, only the root's subdirectories are swept.
 async fn buckets(shared: &Shared) -> client::Result<Vec<(String, Bucket)>> {
     let root = shared.root();
     if let Some(found) = root.buckets_with_uploads().await? {

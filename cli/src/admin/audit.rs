@@ -26,15 +26,13 @@ use tokio::time::Instant;
 
 /// Chunks of a file that are compared at the same time.
 const CONCURRENT_CHUNKS: usize = 4;
-/// Number of attempts for a chunk that is written to meanwhile, or has a replica that does not answer, and
-/// the pause after the first one. Each further pause is twice as long.
+/// A chunk is compared again if it was written to meanwhile, or if a replica did not answer. The delay
+/// doubles after each attempt.
 const ATTEMPTS_MAX: u32 = 6;
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 pub struct Options {
-    /// Files before this path are skipped.
     pub from: Option<Vec<u8>>,
-    /// Maximum of data read per second, in MiB.
     pub rate: u64,
     /// Whether a replica that differs from the majority is replaced, and a wrong strip rebuilt.
     pub repair: bool,
@@ -55,7 +53,6 @@ struct AuditCounts {
 }
 
 enum Comparison {
-    /// All replicas were read.
     Done(ComparedChunk),
     /// The strips of a coded chunk match their checksums, but not each other.
     WrongParity(coded::WrongParity),
@@ -111,7 +108,7 @@ impl Locations {
     }
 }
 
-/// Limits the data read to `rate` bytes per second.
+/// Limits the rate at which the audit reads data.
 struct ReadThrottle {
     rate: u64,
     next: Mutex<Instant>,
@@ -308,7 +305,7 @@ async fn compare_once(
     for (member, digest) in served {
         groups.entry(digest).or_default().push(member);
     }
-    // A replica that differed may have turned out to be damaged.
+    // Ignore the difference if the only replicas that differed later failed their checksums.
     let differ_at = differ_at.filter(|_| groups.len() > 1);
     if differ_at.is_some() {
         let after = client.replica(&config, config.primary).await?;

@@ -72,7 +72,8 @@ pub async fn certificates(client: &Client, command: Option<CertsCommand>, json: 
             Ok(())
         }
         Some(CertsCommand::Rotate { finish: true, force }) => {
-            // Renew this client's certificate first, or the administrator could be locked out.
+            // Finishing invalidates old certificates, so renew this client's first, or the administrator
+            // could be locked out.
             client.renew_now().await.map_err(anyhow::Error::msg)?;
             client.finish_rotation(force).await?;
             print_as(json, &json!({"rotation": "finished"}), "old certificates are not valid any more");
@@ -85,7 +86,7 @@ pub async fn certificates(client: &Client, command: Option<CertsCommand>, json: 
 async fn resolve_root(client: &Client, typed: &OsStr) -> anyhow::Result<(FileId, String)> {
     let (path, attr) = follow(client, typed).await?;
     ensure!(attr.kind == FileKind::Directory, "--path {}: not a directory", printable(&path));
-    // A credential file must be UTF-8. If the path is not, the directory is named by its id.
+    // A credential file must be UTF-8, so a directory with a non-UTF-8 path is named by its id.
     let id = || String::from_utf8_lossy(&inode_path(attr.file)).into_owned();
     Ok((attr.file, String::from_utf8(path).unwrap_or_else(|_| id())))
 }

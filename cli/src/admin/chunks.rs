@@ -114,14 +114,16 @@ pub async fn locate(client: &Client, file: &[u8], offset: u64, json: bool) -> an
     Ok(())
 }
 
-/// The stores of the data strip that contains a byte of a coded chunk and of the parity strips, with their roles.
+/// For the byte at `offset` of a coded chunk, returns the store with its data strip and the stores with
+/// parity, each with its role.
 async fn strips_for(
     client: &Client,
     code: ErasureCode,
     config: &ChunkConfig,
     offset: u64,
 ) -> anyhow::Result<Vec<(StoreId, &'static str)>> {
-    // Strip boundaries follow the chunk's length at encoding, which only the stores know after a truncation.
+    // Strip boundaries depend on the chunk's length when it was encoded. After a truncation, only the stores
+    // know that length.
     let asked = config.members.iter().map(|store| Box::pin(client.replica(config, *store)));
     let (view, _) = futures::future::select_ok(asked).await?;
     let data = (offset / strips::strip_bytes(code, &view).max(1)) as usize;

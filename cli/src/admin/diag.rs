@@ -48,7 +48,6 @@ const JOURNALCTL_ARGS: [&str; 7] = [
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of a server's metrics in bytes.
 const METRICS_BYTES_MAX: u64 = 16 * 1024 * 1024;
-/// Maximum number of paths that are replaced by ids.
 const IDS_MAX: usize = 100;
 
 struct ArchiveFile {
@@ -228,7 +227,8 @@ async fn resolve_file_ids(cluster: &Option<String>, parts: &[ArchiveFile]) -> BT
     found
 }
 
-/// Packs the parts into a new file that only its owner can read. All supported systems have `tar`.
+/// Packs the parts into a new archive that only its owner can read. Runs `tar`, which all supported systems
+/// have.
 fn write(file: &Path, top: &str, parts: &[ArchiveFile]) -> anyhow::Result<()> {
     let dir = tempfile::tempdir().context("make a temporary directory")?;
     for part in parts {

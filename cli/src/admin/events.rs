@@ -11,7 +11,6 @@ use std::time::Duration;
 
 /// Without `--since`, this many events are shown.
 const TAIL_COUNT: u32 = 100;
-/// Interval at which `--follow` polls for new events.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to wait for new or upgraded masters to enable the event log.
 const FEATURE_TIMEOUT: Duration = Duration::from_secs(5);

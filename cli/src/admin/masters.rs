@@ -61,7 +61,8 @@ pub async fn change(client: &Client, command: MasterCommand, json: bool) -> anyh
     Ok(())
 }
 
-/// The client that `cairn up --join` has made for the host of a master, if the cluster still has it.
+/// The name of the administrator client that `cairn up --join` created for a master's host, if it still
+/// exists.
 async fn administrator_of(client: &Client, master: u64) -> anyhow::Result<Option<String>> {
     if !client.has_certificate() {
         return Ok(None);
@@ -89,7 +90,7 @@ pub async fn check_membership(
 ) -> Findings {
     let asked = masters.iter().map(|(_, addr, _)| client.identity_of(addr));
     let found: Vec<Option<MasterIdentity>> = futures::future::join_all(asked).await;
-    // The leader has the current list of members. Without one, take the longest list.
+    // Use the leader's member list, which is current. Without a leader, use the longest list.
     let identities = found.iter().flatten();
     let leader = identities.clone().find(|m| m.leader == Some(m.id));
     let group = leader.or(identities.max_by_key(|m| m.members.len()));

@@ -7,7 +7,7 @@ use anyhow::Context;
 use client::{Client, Code, ColdPolicy, ErasurePolicy, ErasureReport, Policy};
 use serde_json::json;
 
-/// A file is cold when it has not changed for this time, unless the administrator names another.
+/// Default time without a change after which a file is cold.
 const COLD_AFTER_DEFAULT_MS: u64 = 7 * DAY_MS;
 
 /// The settings that the command line names.
@@ -16,11 +16,11 @@ pub struct Change {
     pub new_files: Policy,
     pub erasure: Option<Erasure>,
     pub cold_label: Option<String>,
-    /// After which time without a change a file is cold.
+    /// Time without a change after which a file is cold.
     pub after_ms: Option<u64>,
     /// Whether all settings of the directory are removed.
     pub inherit: bool,
-    /// Whether existing files get the replication and the label of new ones.
+    /// Whether the replication and the label also apply to existing files.
     pub existing: bool,
 }
 

@@ -23,7 +23,6 @@ const LISTED_CHUNKS_MAX: usize = 10;
 /// Prints periodic progress messages while a command polls.
 struct WaitProgress {
     next: Instant,
-    /// The last text that was printed.
     printed: String,
 }
 
@@ -46,7 +45,7 @@ impl WaitProgress {
     }
 }
 
-/// The number of live replicas; none if the masters are of an earlier version, which does not report it.
+/// Fetches the replica counts. `None` if the masters are too old to report them.
 async fn health(client: &Client) -> anyhow::Result<Option<Health>> {
     if client.status().await?.knows(Feature::Health) { Ok(Some(client.health().await?)) } else { Ok(None) }
 }
@@ -57,7 +56,7 @@ fn usable_servers(stores: &[StoreInfo], drained: &BTreeSet<ServerId>) -> usize {
     usable.collect::<BTreeSet<_>>().len()
 }
 
-/// The reason why waiting does not help any under-replicated chunk; none if it helps.
+/// Explains why none of the under-replicated chunks can be repaired. `None` if waiting may help.
 fn cannot_be_repaired(health: &Health, servers: usize) -> Option<String> {
     let lacking = || health.replicas.iter().filter(|c| c.live < c.want);
     if health.lacking() == 0 {
@@ -75,7 +74,7 @@ fn cannot_be_repaired(health: &Health, servers: usize) -> Option<String> {
     })
 }
 
-/// Explains why waiting is futile if all degraded chunks are coded with more strips than there are servers.
+/// Explains why no rebuild is possible, if every degraded chunk is coded and needs more servers than exist.
 fn cannot_be_rebuilt(items: &[RepairItem], coded: &CodedRepairs, servers: usize) -> Option<String> {
     let lacking = items.iter().filter(|item| item.live < item.want);
     let codes = lacking.map(|item| coded.code(item.handle).filter(|code| code.strips() > servers));
@@ -86,9 +85,9 @@ fn cannot_be_rebuilt(items: &[RepairItem], coded: &CodedRepairs, servers: usize)
     ))
 }
 
-/// Number of chunks for which `repair --wait` waits: those with too few live replicas, and those that are being spread over
-/// more racks. Chunks that are only moved to balance stores do not count, but masters of an earlier version do not distinguish
-/// the two.
+/// Number of chunks that `repair --wait` waits for: the under-replicated ones, and those being spread over
+/// more racks. Older masters report no `health`, so all copies count there, even those that only balance
+/// stores.
 fn pending_chunks(health: Option<&Health>, lacking: u64, copied: u64) -> u64 {
     lacking + health.map_or(copied, |health| health.crowded)
 }

@@ -39,7 +39,6 @@ pub fn name(security: Security) -> &'static str {
     }
 }
 
-/// A hint for the administrator of a cluster that is not closed.
 pub fn advice(security: Security) -> Option<&'static str> {
     match security {
         Security::Open => Some(
@@ -88,7 +87,8 @@ impl LocalMaster {
         self.master.dir.join(FOUNDING).exists()
     }
 
-    /// The message if an earlier call has made the administrator's file in another directory, or if the file is lost.
+    /// The error message for a cluster that has a certificate authority, but whose administrator's file is
+    /// not here.
     fn missing_admin_message(&self) -> String {
         let administrator = self.administrator.display();
         format!(
@@ -161,8 +161,8 @@ async fn make_permissive(cluster: &Option<String>, config: Option<&Path>, json: 
     Ok(())
 }
 
-/// Whether the cluster has a certificate authority. The masters refuse this request without a certificate
-/// either way, but with different error codes.
+/// Whether the cluster has a certificate authority. The masters refuse `members` to any caller without a
+/// certificate, but the error code is `Unexpected` only if they have no authority.
 async fn has_authority(client: &Client) -> anyhow::Result<bool> {
     match client.members().await {
         Err(client::Error::Refused(refusal)) if refusal.code == Code::Unexpected => Ok(false),
@@ -315,8 +315,8 @@ async fn chunkservers_without_certificate(client: &Client) -> anyhow::Result<BTr
     Ok(away.filter(|server| !members.contains(&Principal::Server(*server))).collect())
 }
 
-/// Moves the administrator's file to `cluster.toml` in a directory of `cairn up`. This waits until the
-/// cluster is closed, because older builds cannot read that file. Returns the file if anything was changed.
+/// Moves the administrator's file to `cluster.toml` in a directory of `cairn up`, and returns it if anything
+/// changed. Called only once the cluster is closed, because older builds cannot read the new file.
 fn install_admin_file(dir: &Path) -> anyhow::Result<Option<ClientFile>> {
     let (administrator, cluster) = (dir.join(ADMINISTRATOR_FILE), dir.join(CLIENT_FILE));
     if administrator.symlink_metadata().is_ok_and(|found| found.is_symlink()) {

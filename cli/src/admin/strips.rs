@@ -24,7 +24,6 @@ pub async fn report(client: &Client, path: &[u8]) -> client::Result<Option<Erasu
     }
 }
 
-/// Whether the cluster has coded chunks.
 pub async fn has_coded_chunks(client: &Client) -> client::Result<bool> {
     Ok(report(client, b"/").await?.is_some_and(|report| report.coded.chunks > 0))
 }
@@ -136,7 +135,7 @@ impl CodedRepairs {
         self.0.get(&handle).map(|(code, _)| *code)
     }
 
-    /// The longest code of the chunks with a strip on one of these stores.
+    /// The code with the most strips among the chunks that have a strip on a store selected by `is_meant`.
     pub fn widest_code_on(&self, is_meant: impl Fn(StoreId) -> bool) -> Option<ErasureCode> {
         let meant = self.0.values().filter(|(_, config)| config.members.iter().any(|store| is_meant(*store)));
         meant.map(|(code, _)| *code).max_by_key(|code| code.strips())

@@ -19,7 +19,6 @@ use std::time::Duration;
 /// Moves the cursor to the first line, and deletes everything below.
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
 
-/// Maximum length of a host's name in the table.
 const HOST_LENGTH: usize = 15;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -27,7 +26,6 @@ struct Row {
     store: StoreId,
     server: ServerId,
     host: String,
-    /// Whether the store has a lease.
     up: bool,
     /// `None` if the store has sent fewer than two load reports, or none recently.
     load: Option<Load>,

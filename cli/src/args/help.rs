@@ -1,5 +1,5 @@
-//! The layout of `--help`, where it differs from what `clap` can do: commands in groups, and the arguments of commands
-//! with many sources and one target. Manual pages and completions are made from the plain definition.
+//! Custom `--help` layout: groups commands under headings, and lists sources and target as separate
+//! arguments. Manual pages and completions use the plain `clap` definition.
 
 use super::Cairn;
 use clap::{Arg, Command, CommandFactory};

@@ -4,7 +4,7 @@ use client::Attr;
 use nix::unistd::{Gid, Group, Uid, User};
 use std::collections::HashMap;
 
-/// Formats owners. It looks up each name once, since that can be a request to a directory service.
+/// Formats owners. Caches user and group names, since a lookup can query a directory service.
 pub struct Owners {
     is_numeric: bool,
     cache: HashMap<(u32, u32), String>,

@@ -10,7 +10,6 @@ use serde_json::json;
 use std::cmp::Reverse;
 use std::ffi::{OsStr, OsString};
 
-/// Maximum number of concurrent requests.
 const CONCURRENT_REQUESTS: usize = 16;
 
 pub async fn run(client: &Client, paths: &[OsString], depth: u32, json: bool) -> anyhow::Result<()> {

@@ -11,7 +11,6 @@ use std::io::IsTerminal;
 
 /// On a terminal, only this many of the most recently deleted entries are listed.
 const TERMINAL_LINES_MAX: usize = 20;
-/// Maximum number of concurrent requests.
 const CONCURRENT_REQUESTS: usize = 16;
 
 /// Prints what was deleted at or below a path. Each size costs a request.

@@ -14,7 +14,6 @@ use std::os::unix::ffi::OsStrExt;
 /// `rm -rf` on a mount deletes entry by entry, and the directory last. Entries belong to the same deletion if
 /// the pauses between them are not longer than this.
 const GAP_NS_MAX: u64 = 10_000_000_000;
-/// Maximum number of concurrent requests.
 const CONCURRENT_REQUESTS: usize = 16;
 /// Maximum number of entries that a message names.
 const LISTED_PATHS_MAX: usize = 5;
@@ -31,7 +30,7 @@ fn deletion_start(mut times: Vec<u64>, last: u64) -> u64 {
 struct DeletedContents<'a> {
     from: &'a [u8],
     to: &'a [u8],
-    /// When the directory was deleted, or the last of its entries.
+    /// When the directory was deleted or, if only its contents are restored, when the last entry was.
     deleted: u64,
     /// When an earlier directory with the same path was deleted. Entries deleted up to then are ignored.
     after_ns: u64,
@@ -43,7 +42,8 @@ impl DeletedContents<'_> {
     /// Where an entry is restored. `None` if it was not in the directory.
     fn target(&self, entry: &TrashEntry) -> Option<Vec<u8>> {
         let trimmed = |dir| <[u8]>::strip_suffix(dir, b"/").unwrap_or(dir);
-        // Paths of entries begin with the present path of their directory, if it exists.
+        // A trash entry's path follows its directory: it starts with `to` once that is restored, and with
+        // `from` before.
         let names = [self.to, self.from].into_iter().find_map(|dir| entry.path.strip_prefix(trimmed(dir)));
         let names = names.filter(|names| names.len() > 1 && names[0] == b'/')?;
         let is_of_it = (self.after_ns + 1..=self.deleted).contains(&entry.log_ns);
@@ -87,7 +87,8 @@ pub async fn run(client: &Client, from: &[u8], to: &[u8], json: bool) -> anyhow:
     let (whole, before) = (same.next(), same.next());
     let mut contents =
         DeletedContents { from, to, deleted: u64::MAX, after_ns: whole.unwrap_or(0), with_dir: false };
-    // `rm -r` on a mount empties a directory with snapshots, but cannot delete it.
+    // Look for deleted contents first: `rm -r` on a mount empties a directory with snapshots, but cannot
+    // delete it.
     let later = contents.by_target(trash.clone());
     let gone = missing_paths(client, later.keys().cloned()).await;
     if let Some(last) = gone.iter().map(|path| later[path].log_ns).max() {

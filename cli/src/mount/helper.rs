@@ -1,5 +1,5 @@
-//! `mount.cairn` and `umount.fuse.cairn`: the programs that mount(8) and umount(8) call for a cluster, and so
-//! fstab(5) and systemd, too. They are only links of these names to the `cairn` binary.
+//! The helpers `mount.cairn` and `umount.fuse.cairn`, which mount(8) and umount(8) run, also for fstab(5) and
+//! systemd. Both are links to the `cairn` binary.
 
 mod omitted;
 
@@ -38,8 +38,8 @@ pub fn run_if_called() -> anyhow::Result<()> {
     std::process::exit(if is_mounted { 0 } else { EXIT_MOUNT_FAILED })
 }
 
-/// For the type `fuse.cairn`, which /proc/mounts shows, mount.fuse3(8) runs `cairn SPEC DIR -o OPTIONS`. No command has a colon
-/// or a slash in its name.
+/// Recognizes `cairn SPEC DIR -o OPTIONS`, which mount.fuse3(8) runs for the type `fuse.cairn`. SPEC contains
+/// a colon or a slash, so it cannot be mistaken for a subcommand.
 fn is_from_mount_fuse(words: &[OsString]) -> bool {
     let is_spec = |word: &str| !word.starts_with('-') && word.contains([':', '/']);
     matches!(words, [spec, _, flag, _] if flag == "-o" && spec.to_str().is_some_and(is_spec))
@@ -63,9 +63,9 @@ fn umount(words: Vec<OsString>) -> anyhow::Result<Infallible> {
     std::process::exit(status.code().unwrap_or(EXIT_MOUNT_FAILED))
 }
 
-/// Translates the helper's arguments `SPEC DIR [-sfnv] [-N namespace] [-o options] [-t type]` into those of
-/// `cairn`. SPEC is a cluster as for `--cluster`, optionally with a colon and a directory in it. Without one, the
-/// credential file decides. With `-f`, there is nothing to do.
+/// Translates the helper's arguments `SPEC DIR [-sfnv] [-N namespace] [-o options] [-t type]` into arguments
+/// of `cairn`. SPEC is `CLUSTER[:/DIRECTORY]`; the default directory comes from the credential file. Returns
+/// `None` for a fake mount (`-f`).
 fn translate(words: Vec<OsString>) -> anyhow::Result<Option<Vec<OsString>>> {
     let mut words = words.into_iter();
     let (mut places, mut options) = (vec![], vec![]);

@@ -34,8 +34,8 @@ struct OptionParser {
     mount: Mount,
 }
 
-/// Applies `-o` to the other arguments. Returns the options of the mount, and how long a program's call waits for
-/// servers. Without `--root` the client's credential file decides, so `root` is empty.
+/// Merges the `-o` options into `args`. Returns the mount options, and the timeout of file system calls.
+/// Without `--root`, `root` stays empty, and the worker takes it from the credential file.
 pub fn apply(args: &mut Mount) -> anyhow::Result<(Options, Duration)> {
     let lists = std::mem::take(&mut args.options);
     let words: Vec<&str> = lists.iter().flat_map(|list| split(list)).collect();
@@ -100,7 +100,8 @@ pub fn base_name(flag: &str) -> &str {
     }
 }
 
-/// Sets the argument of `cairn mount` that has this name, with `_` for `-`. Returns whether there is one.
+/// Applies the `-o` option `word` to the flag of the same name (`read_ahead` is `--read-ahead`). Returns
+/// `false` if there is no such flag.
 fn set_argument(args: &mut Mount, name: &str, word: &str) -> anyhow::Result<bool> {
     let long = name.replace('_', "-");
     let take: fn(&mut Mount, Mount) = match long.as_str() {

@@ -23,7 +23,7 @@ const LISTEN_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 pub fn run(args: Mount, cluster: &Option<String>, keeper: u32) -> anyhow::Result<()> {
     chunkserver::parent::die_with_parent(keeper);
-    // If this binary was executed through a file descriptor, the process is named after that number.
+    // Set the process name: after an exec through a file descriptor, it is the descriptor's number.
     let _ = rustix::thread::set_name(c"cairn");
     // Avoid a deadlock in memory reclaim: the kernel may write back to this mount to free memory, so the
     // worker's allocations must not wait for that. Threads inherit this setting.
@@ -113,7 +113,7 @@ async fn listen_with_retries(addr: SocketAddr, routes: Routes) {
 fn routes(client: Client, requests: Arc<Requests>, runtime: Handle) -> Routes {
     Arc::new(move |request| {
         let is_ready = || {
-            // Unlike `status`, this needs a leader with a majority.
+            // Probe with `stores`, which unlike `status` needs a leader with a majority.
             let asked = async { tokio::time::timeout(READINESS_TIMEOUT, client.stores()).await };
             match runtime.block_on(asked) {
                 Ok(Ok(_)) => Ok(()),

@@ -37,8 +37,8 @@ pub fn chunkserver_credential(dir: &Path) -> Option<ClientFile> {
     Some(ClientFile { masters: config.masters, ..own })
 }
 
-/// Returns advice if the cluster lists a master on this host that is not running, other than `own`. Queries
-/// the masters with a chunkserver's `credential`, since every host has one.
+/// Returns advice if the cluster lists a master on this host, other than `own`, that is not running.
+/// Authenticates with a chunkserver's `credential`, since every host has a chunkserver.
 pub async fn lost_master_advice(credential: &ClientFile, host: IpAddr, own: Option<u64>) -> Option<String> {
     let config = Config::of_file(credential).ok()?;
     let masters = chunkserver::credential::masters(config.cluster?, config.credentials, config.masters);

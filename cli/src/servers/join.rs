@@ -32,7 +32,7 @@ pub fn host(args: &Up, given: &str) -> anyhow::Result<Infallible> {
         if !own.authority.is_empty() {
             let mut token = None;
             rejoin_chunkservers(&args.dir, given, &mut token)?;
-            // Only a host with a master has got the certificate of an administrator.
+            // An administrator's certificate shows that this host once had a master.
             let has_master = ops::cluster::names(&args.dir)?.iter().any(|name| name.starts_with('m'));
             if own.certificate.is_some()
                 && !has_master
@@ -72,14 +72,15 @@ pub fn host(args: &Up, given: &str) -> anyhow::Result<Infallible> {
     continue_without_token()
 }
 
-/// Refuses a host whose former master is still in the group, as after a reinstallation. It would seem to have joined, but
-/// the cluster would lack a master. The certificates that it has got stay, for the next attempt.
+/// Refuses a host whose former master is still a Raft member, as after a reinstallation. Otherwise the join
+/// would seem to succeed, but leave the cluster one master short. Issued certificates are kept for the next
+/// attempt.
 async fn refuse_lost_master(credential: &ClientFile, host: IpAddr, own: Option<u64>) -> anyhow::Result<()> {
     host::lost_master_advice(credential, host, own).await.map_or(Ok(()), |advice| Err(anyhow!(advice)))
 }
 
-/// Gives the chunkservers of this host new credentials if theirs are refused, because they were removed or have missed a
-/// rotation, or if the files were deleted or lost.
+/// Rejoins each chunkserver of this host whose credential is missing or refused, as after its removal or a
+/// missed rotation.
 fn rejoin_chunkservers(dir: &Path, given: &str, token: &mut Option<Token>) -> anyhow::Result<()> {
     for name in ops::cluster::names(dir)?.iter().filter(|name| name.starts_with("cs")) {
         let path = dir.join(name).join("config.toml");
@@ -330,8 +331,8 @@ async fn request_certificates(token: &Token, joining: &Joining) -> anyhow::Resul
     let (master, chunkserver) = (joining.file("master"), joining.file("chunkserver"));
     let master = match join(token, Role::Master { id: None }, &master).await {
         Ok(Principal::Master(id)) => Some((id, read_file(&master)?)),
-        // There are enough masters, or the token is for chunkservers only. If it is invalid, the next request
-        // is refused, too.
+        // The cluster has enough masters, or the token admits only chunkservers. An invalid token fails the
+        // next request, too.
         Err(JoinError::Refused(refusal)) if refusal.code == Code::NoRight => None,
         Ok(other) => bail!("the masters have admitted {other} in place of a master"),
         Err(error) => return Err(error.into()),

@@ -178,7 +178,7 @@ async fn run(args: &Up, spec: &Spec) -> anyhow::Result<()> {
     }
     warn_of_mounts(cluster.dir());
     print_line(format_args!("\nstopping"));
-    // This fails if the user has deleted the directory.
+    // Ignore errors: the user may have deleted the directory.
     let _ = record_ready(cluster.dir(), false);
     if let Some(gateway) = gateway {
         gateway.stop().await?;
@@ -215,7 +215,8 @@ fn record_ready(dir: &Path, is_ready: bool) -> std::io::Result<()> {
     }
 }
 
-/// Reports a chunkserver's exit to the masters in place of its supervisor, which was killed, too.
+/// Reports a chunkserver's exit to the masters. Its supervisor process normally does that, but has exited,
+/// too.
 fn report_exit(cluster: &Cluster, name: &str) {
     if !name.starts_with("cs") {
         return;

@@ -38,7 +38,7 @@ pub fn open_log(path: &Path) -> anyhow::Result<File> {
     File::options().create(true).append(true).open(path).with_context(|| format!("open {}", path.display()))
 }
 
-/// Deletes the log of this process, unless something was written to it or another process has a new one there.
+/// Deletes this process's log if it is empty and no other process has replaced it.
 pub fn remove_empty_log() -> io::Result<()> {
     let own = Path::new("/proc/self/fd/2");
     let (path, log) = (own.read_link()?, own.metadata()?);

@@ -114,14 +114,15 @@ pub fn is_listening(addr: &str) -> bool {
     addrs.any(|addr| TcpStream::connect_timeout(&addr, CONNECT_TIMEOUT).is_ok())
 }
 
-/// Whether connections to an address fail for certain. A host that does not answer at once may only be far away.
+/// Whether connections to `addr` definitely fail. A timeout does not count, since the host may just be far
+/// away.
 pub fn refuses_connections(addr: &str) -> bool {
     let mut addrs = addr.to_socket_addrs().into_iter().flatten();
     let is_certain = |error: std::io::Error| error.kind() != std::io::ErrorKind::TimedOut;
     addrs.all(|addr| TcpStream::connect_timeout(&addr, CONNECT_TIMEOUT).is_err_and(is_certain))
 }
 
-/// The full path of the local cluster's directory, if that or the credential file in it was named.
+/// The absolute directory of a running `cairn up`, if `cluster` names that directory or a file in it.
 pub fn running_dir(cluster: &Option<String>) -> Option<PathBuf> {
     let named = Path::new(cluster.as_deref().unwrap_or(DEFAULT_DIR)).canonicalize().ok()?;
     let dir = if named.is_dir() { named } else { named.parent()?.to_owned() };

@@ -93,7 +93,7 @@ impl Write for LineQueue {
     }
 }
 
-/// Writes lines to standard error. If that is the journal of systemd, it also gets their priority.
+/// Sends log lines to standard error, with a priority prefix if it is the systemd journal.
 struct Output {
     lines: LineQueue,
     is_journal: bool,
@@ -122,7 +122,7 @@ fn priority(level: Level) -> &'static str {
     }
 }
 
-/// Whether a file is the journal that systemd has connected to a service, by its variable `JOURNAL_STREAM`.
+/// Whether `file` is the systemd journal. `variable` is the value of `JOURNAL_STREAM`.
 fn is_journal(file: &std::fs::Metadata, variable: Option<OsString>) -> bool {
     variable.is_some_and(|stream| stream == *format!("{}:{}", file.dev(), file.ino()))
 }

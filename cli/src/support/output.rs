@@ -128,8 +128,8 @@ pub fn bytes_unless_utf8(path: &[u8]) -> Option<&[u8]> {
     std::str::from_utf8(path).is_err().then_some(path)
 }
 
-/// Adds `X_seconds` and `X_nanoseconds` for each field `X_ns`, which JSON parsers that use doubles would
-/// round (RFC 8259, section 6).
+/// Adds `X_seconds` and `X_nanoseconds` for each field `X_ns`, because JSON parsers that use doubles round
+/// numbers as large as `X_ns` (RFC 8259, section 6).
 pub fn with_seconds(mut value: Value) -> Value {
     let time = |(key, ns): (&String, &Value)| Some((key.strip_suffix("_ns")?.to_owned(), ns.as_i64()?));
     let times: Vec<_> = value.as_object().into_iter().flatten().filter_map(time).collect();

@@ -12,8 +12,8 @@ use std::os::unix::ffi::OsStrExt;
 /// Maximum of symbolic links followed in a row, as in the kernel.
 pub const SYMLINKS_MAX: usize = 40;
 
-/// Converts a path in the cluster as typed by a user. It starts at the root, with or without a slash, or at
-/// an inode (`@f7/b`). Resolves `.` and `..`.
+/// Normalizes a cluster path typed by a user, resolving `.` and `..`. The path starts at an inode (`@f7/b`),
+/// or else at the root, even without a leading slash.
 pub fn path(typed: &OsStr) -> Vec<u8> {
     let mut names: Vec<&[u8]> = vec![];
     for name in typed.as_bytes().split(|b| *b == b'/') {
@@ -37,8 +37,8 @@ pub fn name(path: &[u8]) -> &[u8] {
     path.rsplit(|b| *b == b'/').next().unwrap_or_default()
 }
 
-/// The name that a source gets in a target directory. It has none if it was typed with `.` or `..` at its end: then, as
-/// for cp(1), its contents go into the target itself.
+/// The name that a source gets in a target directory. Empty if `typed` ends with `.` or `..`, which as in
+/// cp(1) copies only the contents.
 pub fn name_in_target<'a>(typed: &OsStr, path: &'a [u8]) -> &'a [u8] {
     match typed.as_bytes().rsplit(|b| *b == b'/').next() {
         Some(b"." | b"..") => b"",
@@ -73,7 +73,8 @@ pub async fn report_new_parents<T>(client: &Client, target: &[u8], command: impl
     done
 }
 
-/// Adds a hint to the error from creating `path` if its parent is missing, which the masters do not say.
+/// If creating `path` failed because its parent is missing, says so in the error. The masters only report
+/// `NotFound`.
 pub async fn with_parent_hint<T>(client: &Client, path: &[u8], done: client::Result<T>) -> anyhow::Result<T> {
     let dir = parent(path);
     match done {
@@ -161,7 +162,7 @@ pub struct Target {
     pub path: Vec<u8>,
     /// Whether `path` is an existing directory, which will contain the results.
     pub is_directory: bool,
-    /// Whether only a directory can get this path, since it was typed with a slash at the end.
+    /// Whether the typed path ends with `/`, `.` or `..`, and so must be a directory.
     wants_directory: bool,
 }
 

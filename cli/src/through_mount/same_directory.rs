@@ -42,7 +42,7 @@ pub async fn is_same(client: &Client, local: &Path, path: &[u8]) -> anyhow::Resu
     Ok(false)
 }
 
-/// Whether the first entry of a directory in the cluster is in a local one, too, or both are empty.
+/// Whether `local` contains the first entry of the cluster directory `path`, or both directories are empty.
 async fn has_same_entry(client: &Client, local: &Path, path: &[u8]) -> bool {
     let Ok((entries, _)) = client.list_page(path, b"", 1).await else { return false };
     match entries.first() {

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 /// Prefixes of the file system types whose access can block on a server, or trigger an automount.
 const REMOTE: [&str; 6] = ["autofs", "nfs", "cifs", "smb", "ceph", "fuse"];
-/// The source of a mount that does not name its cluster there.
+/// The source that mountinfo shows for a mount that does not name its cluster.
 const NO_SOURCE: &str = "cairn";
 
 /// A line of `/proc/self/mountinfo`.
@@ -16,7 +16,7 @@ const NO_SOURCE: &str = "cairn";
 pub struct Mount {
     id: String,
     parent: String,
-    /// The directory of the file system that appears at `point`. Only a bind mount has another one than `/`.
+    /// The directory of the file system that appears at `point`: `/`, except for a bind mount.
     pub bound: PathBuf,
     pub point: PathBuf,
     kind: String,
@@ -48,8 +48,8 @@ impl Mount {
         self.source.split_once(":/").map_or(&self.source, |(cluster, _)| cluster)
     }
 
-    /// A value of `--cluster` for the cluster of this mount. A user who may not read the mount's credential file gets the
-    /// addresses of the masters, for which the client looks among the user's own files.
+    /// A `--cluster` value for this mount: its credential file if readable, or else the masters' addresses.
+    /// Given addresses, the client looks for a matching credential among the user's own files.
     pub fn cluster_setting(&self) -> Option<String> {
         let Ok(Some(Identity { masters, credential_file, .. })) = Identity::of_mount(&self.point) else {
             return Some(self.named_cluster().to_owned()).filter(|cluster| cluster != NO_SOURCE);
@@ -67,7 +67,7 @@ impl Mount {
     }
 }
 
-/// All mounts. Its methods take paths without symbolic links, and access none of the mounted file systems.
+/// The mount table. Methods expect paths without symbolic links, and never access the mounted file systems.
 pub struct Table(Vec<Mount>);
 
 impl Table {
@@ -88,13 +88,13 @@ impl Table {
         self.at(path).filter(|mount| mount.is_cluster())
     }
 
-    /// Whether a path lies in a file system of another server, and is not on the way to the mount of a cluster.
+    /// Whether `path` lies in a remote file system, and is not an ancestor of a Cairn mount.
     pub fn is_remote(&self, path: &Path) -> bool {
         self.at(path).is_some_and(|mount| REMOTE.iter().any(|kind| mount.kind.starts_with(kind)))
             && !self.0.iter().any(|mount| mount.point.starts_with(path) && mount.is_cluster())
     }
 
-    /// Descends as the kernel does, so that it finds no mount that another one hides.
+    /// The mount that contains `path`. Walks down from the root like the kernel, and so skips hidden mounts.
     fn at(&self, path: &Path) -> Option<&Mount> {
         let mut found: Option<&Mount> = None;
         for dir in path.ancestors().collect::<Vec<_>>().into_iter().rev() {

@@ -27,7 +27,6 @@ pub struct Translator<'a> {
 
 struct Translated {
     path: Vec<u8>,
-    /// Number of trailing path components that do not exist.
     missing: usize,
 }
 
@@ -53,8 +52,8 @@ impl<'a> Translator<'a> {
     }
 
     /// Translates an absolute path that leads into a mount, unless the same path exists in the cluster. If
-    /// only a prefix that includes the mount point exists there, as for a new file, the reading with fewer
-    /// missing components wins.
+    /// the cluster has the mount point's path but not the whole path, the interpretation with fewer missing
+    /// components wins.
     pub async fn absolute(&mut self, typed: &OsStr, how: PathUse) -> anyhow::Result<OsString> {
         let own = paths::path(typed);
         let (existing, missing) = self.existing_part(&own).await?;
@@ -89,7 +88,7 @@ impl<'a> Translator<'a> {
     async fn existing_part<'p>(&self, path: &'p [u8]) -> anyhow::Result<(&'p [u8], usize)> {
         let (mut at, mut missing) = (path, 0);
         while at != b"/" {
-            // This follows symbolic links on the way. If one leads nowhere, the lookup fails, too.
+            // `resolve` fails on a dangling symbolic link. The lookup of the unresolved path then fails, too.
             let resolved = paths::resolve(&self.client, OsStr::from_bytes(at)).await;
             if self.find(resolved.as_deref().unwrap_or(at)).await?.is_ok() {
                 break;
@@ -121,7 +120,8 @@ impl<'a> Translator<'a> {
         };
         let place = walk(start, typed, follows)?;
         let translated = self.cluster_path(&place).await?;
-        // The command would follow this link by the cluster's rules, in which `/` is the root of the cluster.
+        // Refuse a link that has different targets in the mount and in the cluster, where `/` is the
+        // cluster's root.
         if how.link != FinalSymlink::NotFollowed
             && place.found.is_symlink()
             && let Ok((there, attr)) = paths::follow(&self.client, OsStr::from_bytes(&translated.path)).await
@@ -186,7 +186,7 @@ impl<'a> Translator<'a> {
             is_forbidden |= matches!(found, Err(Code::NoRight));
             let is_same = match identity {
                 Some(_) => found.is_ok_and(|attr| Some(attr.file) == id),
-                // The mount may be of another cluster, which has the same ids. This compares times, too.
+                // An older mount may belong to another cluster with the same file ids, so compare times, too.
                 None => same_directory::is_same(&self.client, dir, &path).await?,
             };
             if is_same {

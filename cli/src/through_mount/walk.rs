@@ -22,8 +22,8 @@ pub fn walk(start: &Path, typed: &OsStr, follows: impl Fn(&Path) -> bool) -> io:
     walk_until(start, typed, follows, |_| false)
 }
 
-/// The first mount of a cluster into which an absolute path leads. No request goes to that mount, or to another server:
-/// most such paths are meant for the cluster, and must not wait for a mount that hangs.
+/// The first Cairn mount that an absolute path enters. Accesses neither that mount nor any remote file
+/// system: most absolute paths are cluster paths, and must not block on a hung mount.
 pub fn entered_mount<'a>(table: &'a Table, typed: &OsStr, follows: bool) -> Option<&'a Mount> {
     if !Path::new(typed).is_absolute() || !table.has_clusters() {
         return None;

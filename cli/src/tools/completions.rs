@@ -19,7 +19,6 @@ use std::time::Duration;
 const SHELL_ENV_VAR: &str = "CAIRN_COMPLETE";
 /// Timeout for completing cluster paths. It is short because the user is typing.
 const COMPLETION_TIMEOUT: Duration = Duration::from_millis(300);
-/// Maximum number of completion candidates.
 const NAMES_MAX: u32 = 1000;
 /// Arguments of type `OsString` that are not paths.
 const NON_PATH_ARGS: [&str; 3] = ["text", "name", "names"];

@@ -71,7 +71,6 @@ struct Copier {
     directories: Vec<(Vec<u8>, Attr)>,
     began: Instant,
     files: u64,
-    /// Files that the target had already.
     skipped: u64,
     copied: Copied,
     failures: Failures,
@@ -252,7 +251,8 @@ impl Copier {
     }
 }
 
-/// Quotas count a copy in full. Disk space is not checked, since the copy shares most of its data.
+/// Checks that the whole copy fits into the quotas. Disk space is not checked, since the copy shares most of
+/// its data.
 async fn check_quota(client: &Client, from: &[u8], to: &[u8]) -> anyhow::Result<()> {
     let length = client.usage(from).await.map_or(0, |usage| usage.bytes);
     free_space::check(client, to, &printable(from), Size { length, data: 0 }).await
@@ -302,7 +302,7 @@ where
     with_parent_hint(client, path, made).await
 }
 
-/// Lists a directory, and makes its copy. Returns whether that is new: an existing directory keeps its mode.
+/// Lists `from` and creates `to`. Also returns whether `to` is new; an existing directory keeps its mode.
 async fn begin_directory(
     client: &Client,
     from: &[u8],

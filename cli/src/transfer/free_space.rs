@@ -73,9 +73,8 @@ pub async fn check(client: &Client, to: &[u8], what: &str, size: Size) -> anyhow
     let Some((dir, _)) = usages.first() else { return Ok(()) };
     // Older masters do not report free space.
     let Ok(Some(space)) = client.space(dir).await else { return Ok(()) };
-    // Refuse only if the disks are the limit. A total of 0 means that no chunk can be placed, and the first
-    // write says why. A total equal to a quota means that the quota, which counts more than files, is the
-    // limit; the masters enforce it on write.
+    // Refuse only if the disks are the limit. Two other cases are left to the write, which reports the
+    // reason: a total of 0 (no chunk can be placed), and a total equal to a quota (that quota is the limit).
     let is_of_quota = usages.iter().any(|(_, usage)| usage.quota.bytes == Some(space.total));
     let is_of_disks = space.total > 0 && space.free < least && !is_of_quota;
     if is_of_disks

@@ -89,14 +89,14 @@ async fn total_bytes(client: &Client, sources: &[OsString]) -> Option<u64> {
     Some(bytes)
 }
 
-/// Whether the error means a dangling symbolic link (as one out of the cluster is), and not a timeout.
+/// Whether following a link failed because its target is not in the cluster, as opposed to a timeout.
 fn is_dangling_link(error: &anyhow::Error) -> bool {
     let code = error.downcast_ref::<client::Error>().map(client::Error::code);
     code.is_none_or(|code| matches!(code, Some(Code::NotFound | Code::NotADirectory | Code::BadName)))
 }
 
-/// Fetches one source of the command line. As `cp` does, it follows a symbolic link, but fetches it as a link with
-/// `recursive`, or if it leads to no file in Cairn.
+/// Fetches one source of the command line. A symbolic link to a file is followed, unless `recursive` is set.
+/// Other links are fetched as links.
 async fn get_source(
     client: &Client,
     source: &OsStr,
@@ -209,8 +209,8 @@ async fn get_tree(
     Ok(())
 }
 
-/// Makes a local directory, with missing ones above it. Returns whether it is new. Until it has its mode, only this
-/// user can read what is in it.
+/// Creates a local directory and its parents, and returns whether it is new. The directory stays private to
+/// this user until its final mode is set.
 fn make_local_dir(dir: &Path) -> std::io::Result<bool> {
     if dir.is_dir() {
         return Ok(false);

@@ -172,9 +172,8 @@ async fn put_tree(
     Ok(())
 }
 
-/// Lists a local directory, and creates its counterpart in the cluster. Returns whether the counterpart is
-/// new; an existing directory keeps its mode. The mode is set at creation, so that files are never more
-/// exposed than in the original.
+/// Opens the listing of the local `dir`, and creates `to` in the cluster. Also returns whether `to` is new. A
+/// new directory gets its mode at once, so that its files are never more exposed than the originals.
 async fn begin_directory(client: &Client, dir: &Path, to: &[u8]) -> anyhow::Result<(std::fs::ReadDir, bool)> {
     let about = || format!("read {}", printable_path(dir));
     let listing = std::fs::read_dir(dir).with_context(about)?;
@@ -269,7 +268,7 @@ fn read_file(mut file: File, len: u64, send: &BlockSender) {
             return;
         }
         if let Err(e) = file.seek(SeekFrom::Start(range.start)) {
-            // If this fails, the receiver has failed already.
+            // A send fails only if the upload has already failed.
             let _ = send.blocking_send(Err(e));
             return;
         }
@@ -281,7 +280,7 @@ fn read_file(mut file: File, len: u64, send: &BlockSender) {
         at = range.end;
     }
     if at < len {
-        // If this fails, the receiver has failed already.
+        // A send fails only if the upload has already failed.
         let _ = send.blocking_send(Ok(Block::Hole(len - at)));
     }
 }
@@ -299,7 +298,7 @@ fn read_blocks(reader: &mut impl Read, len: u64, send: &BlockSender) -> bool {
                 Ok(n) => at += n,
                 Err(e) if e.kind() == std::io::ErrorKind::Interrupted => {}
                 Err(e) => {
-                    // If this fails, the receiver has failed already.
+                    // A send fails only if the upload has already failed.
                     let _ = send.blocking_send(Err(e));
                     return false;
                 }

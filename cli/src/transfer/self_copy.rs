@@ -7,8 +7,8 @@ use anyhow::{Context, bail};
 use client::Client;
 use std::path::Path;
 
-/// Whether a local directory is that of a running `cairn up`. Its files change all the time, so a copy is of no use, and
-/// if it is the cluster that stores the copy, they grow with it.
+/// Whether `dir` belongs to a running `cairn up`. A copy of its files would be inconsistent, and storing them
+/// in that same cluster would make them grow during the copy.
 pub fn is_running_cluster(dir: &Path) -> bool {
     matches!(ops::cluster::running_pid(dir), Ok(Some(_)))
 }

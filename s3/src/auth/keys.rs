@@ -13,20 +13,19 @@ use tokio::time::{sleep, timeout};
 const FETCH_EVERY: Duration = Duration::from_secs(10);
 /// Minimum interval between fetches, however many requests have unknown IDs.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
-/// With an older key list, the gateway reports that it is not ready.
+/// If the cache is older than this, the gateway reports that it is not ready.
 const READY_AGE_MAX: Duration = Duration::from_secs(15);
-/// With an older key list, the gateway refuses all requests.
+/// If the cache is older than this, the gateway refuses all requests.
 const AGE_MAX: Duration = Duration::from_secs(30);
 /// How long a request with an unknown ID waits for a new list.
 const UNKNOWN_WAIT_MAX: Duration = Duration::from_secs(5);
-/// How much of an unknown ID is logged. It can be a secret in the wrong place.
+/// Only a prefix of an unknown ID is logged, because the user may have swapped ID and secret.
 const SHOWN_BYTES_MAX: usize = 6;
 
 struct KeyList {
     by_id: BTreeMap<String, Arc<S3Key>>,
     /// When the fetch of this list began.
     fetched_at: Instant,
-    /// Why the last fetch has failed, if so.
     failure: Option<String>,
 }
 
@@ -68,7 +67,7 @@ impl Keys {
         }
     }
 
-    /// The S3 key with this ID. One that was just added works at once.
+    /// The S3 key with this ID. An unknown ID triggers a refresh, so that a new key works at once.
     pub async fn get(&self, id: &str) -> Result<Arc<S3Key>> {
         if let Some(key) = self.find(id)? {
             return Ok(key);

@@ -1,5 +1,5 @@
-//! Buffers of the size of one write, which the client library sends without copying them. They are reused:
-//! new memory costs about as much time as the data itself.
+//! Pooled buffers of the size of one write, which the client library sends without copying. Pooling pays off
+//! because fresh memory costs about as much time as handling the data.
 
 use bytes::Bytes;
 use common::limits::WRITE_BYTES_MAX;

@@ -40,12 +40,10 @@ impl Algorithm {
         found.ok_or_else(|| Kind::InvalidRequest.because(unknown()))
     }
 
-    /// The name of the HTTP header for this algorithm.
     pub fn header(self) -> String {
         format!("{HEADER_PREFIX}{}", self.name().to_ascii_lowercase())
     }
 
-    /// The name of the XML element for this algorithm.
     pub fn element(self) -> String {
         format!("Checksum{}", self.name())
     }
@@ -72,7 +70,8 @@ impl Algorithm {
         self.crc().is_some()
     }
 
-    /// The CRC that is kept with an object: that of the client, or else the one that all SDKs can check.
+    /// The CRC algorithm stored with an object: the client's algorithm if it is a CRC, or else CRC32, which
+    /// all SDKs support.
     pub fn stored_crc(of_client: Option<Algorithm>) -> Algorithm {
         of_client.filter(|algorithm| algorithm.is_crc()).unwrap_or(Algorithm::Crc32)
     }
@@ -122,7 +121,8 @@ impl Checksum {
         }
     }
 
-    /// The CRC of this data followed by `length` bytes with the CRC `next`, if both are of one kind.
+    /// The CRC of this data concatenated with `length` bytes whose CRC is `next`. `None` unless both use the
+    /// same CRC algorithm.
     pub fn followed_by(&self, next: &Checksum, length: u64) -> Option<Checksum> {
         let crc = self.algorithm.crc().filter(|_| next.algorithm == self.algorithm)?;
         let number = crc_fast::checksum_combine(crc, self.number(), next.number(), length);

@@ -7,7 +7,7 @@ use crate::http::error::{Error, Kind, Result};
 use bytes::{Buf, Bytes};
 use ring::digest::{Context, SHA256};
 
-/// Maximum length of the line before a chunk, and of all that follows the last one.
+/// Maximum length of a chunk's header line, and of the trailer.
 const TEXT_BYTES_MAX: usize = 512;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub struct Decoder {
     state: State,
     /// The present line, or the trailer so far.
     text: Vec<u8>,
-    /// Bytes of the announced length that no chunk has claimed.
+    /// The announced length minus the sizes of the chunks seen so far.
     left: u64,
     signer: Option<Box<ChunkSigner>>,
     has_trailer: bool,

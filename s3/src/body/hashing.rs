@@ -24,7 +24,8 @@ impl DigestWorker {
             return DigestWorker::Inline(hasher);
         }
         let (sender, mut receiver) = mpsc::channel::<Bytes>(WAITING_MAX);
-        // A thread is only taken while there is data, so slow clients cannot use up all of them.
+        // Take a blocking thread only while there is data, so that slow clients cannot exhaust the thread
+        // pool.
         let task = tokio::spawn(async move {
             let mut blocks = vec![];
             while receiver.recv_many(&mut blocks, WAITING_MAX).await > 0 {
@@ -75,7 +76,7 @@ pub struct Digests {
     pub md5: [u8; 16],
     /// The CRC that is stored with the object.
     pub crc: Checksum,
-    /// The client's checksum, if that is of another kind.
+    /// The checksum in the client's algorithm, if that differs from the algorithm of `crc`.
     pub other: Option<Checksum>,
 }
 

@@ -57,8 +57,8 @@ impl Answer {
         Answer { status: error.kind.status(), ..Answer::xml(error.xml(request_id)) }
     }
 
-    /// The document that `work` makes. If that takes long, the answer begins with status 200 and spaces, so
-    /// that the client does not give up. S3 clients look for an error in such a body.
+    /// Answers with the document that `work` produces. If `work` is slow, sends status 200 and then spaces,
+    /// so that the client does not time out. A later error goes into the body, where S3 clients expect it.
     pub async fn with_keepalive(work: impl Future<Output = Result<Xml>> + Send + 'static) -> Result<Answer> {
         Answer::with_spaces(KEEPALIVE_INTERVAL, work).await
     }

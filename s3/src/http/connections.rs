@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 use tokio::task::AbortHandle;
 
-/// Since when a connection has had no admitted request; `None` while it has one.
+/// The time since which a connection has been idle; `None` while an admitted request runs.
 #[derive(Clone)]
 pub struct Activity(Arc<Mutex<Option<Instant>>>);
 

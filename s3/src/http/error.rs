@@ -86,7 +86,6 @@ impl Error {
         Kind::NoSuchKey.because(format!("there is no object {key:?}"))
     }
 
-    /// The XML body of the error response.
     pub fn xml(&self, request_id: &str) -> Xml {
         let mut xml = Xml::without_namespace("Error");
         xml.text("Code", self.kind.name()).text("Message", &self.message).text("RequestId", request_id);
@@ -132,12 +131,13 @@ impl From<client::Error> for Error {
     }
 }
 
-/// `what` names the feature, and can go on with what to use instead.
+/// The error for an unsupported feature. `what` names the feature, optionally followed by an alternative.
 pub fn not_implemented(what: &str) -> Error {
     Kind::NotImplemented.because(format!("Cairn does not support {what}"))
 }
 
-/// Whether a key has no object. That is also so if a file is in the place of a directory, or the reverse.
+/// Whether the error means that the key has no object, including a file where a directory is expected or vice
+/// versa.
 pub fn is_missing(error: &client::Error) -> bool {
     matches!(error.code(), Some(Code::NotFound | Code::NotADirectory | Code::IsADirectory))
 }

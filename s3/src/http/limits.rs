@@ -21,9 +21,10 @@ const FEW_REQUESTS: usize = 16;
 const BUDGET_KIB: usize = 1024 * 1024;
 /// The part of `BUDGET_KIB` that one caller can take.
 const SHARE_KIB: usize = BUDGET_KIB / 8 * 7;
-/// The most that one upload takes: the writes under way, and the blocks that wait to be hashed.
+/// Maximum memory of one upload: its writes in flight, and the blocks that wait to be hashed.
 const UPLOAD_BYTES_MAX: u64 = 16 << 20;
-/// Smaller bodies never wait behind large ones. The number of requests bounds their memory.
+/// Smaller bodies reserve no memory, so they never wait behind large ones. The request limit bounds their
+/// total size.
 const COUNTED_BYTES_MIN: u64 = 128 << 10;
 /// How long an upload waits for memory. Clients wait for 30 s or longer.
 const WAIT_MAX: Duration = Duration::from_secs(20);
@@ -48,7 +49,7 @@ struct Pool {
     requests: Arc<Semaphore>,
     spare: Arc<Semaphore>,
     memory: Arc<Semaphore>,
-    /// Each running request has one reference to the memory of its caller.
+    /// Each caller's budget. Its reference count is the number of that caller's running requests.
     callers: Mutex<BTreeMap<Caller, Weak<MemoryBudget>>>,
 }
 
@@ -118,7 +119,8 @@ impl MemoryBudget {
             return Ok(None);
         }
         let kib = length.min(UPLOAD_BYTES_MAX).div_ceil(1024) as u32;
-        // The share comes first, so that others do not wait behind a caller that has used up its own.
+        // Acquire from the caller's share first, so that a caller who has exhausted it does not block the
+        // pool's queue.
         let both = async {
             let share = self.share.clone().acquire_many_owned(kib).await.ok()?;
             Some([share, self.all.clone().acquire_many_owned(kib).await.ok()?])

@@ -14,7 +14,8 @@ pub const QUERY_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'
 /// The characters that S3 percent-encodes in a path.
 pub const PATH_ENCODE_SET: &AsciiSet = &QUERY_ENCODE_SET.remove(b'/');
 
-/// Maximum number of parameters. Each takes much more memory than its text, before any signature is checked.
+/// Maximum number of query parameters. They are parsed before authentication, and take much more memory than
+/// their text.
 const PARAMS_MAX: usize = 256;
 
 /// A request without its body.
@@ -72,11 +73,12 @@ impl Head {
         Ok(self.param_number(name)?.map_or(most, |wanted| wanted.min(most as u64) as usize))
     }
 
-    /// Makes headers of the `x-amz-*` parameters: that is where some SDKs put them when they sign a URL.
+    /// Copies the `x-amz-*` query parameters into the headers. Some SDKs move these headers into the query of
+    /// a presigned URL.
     pub fn params_to_headers(&mut self) -> Result<()> {
         for (name, value) in &self.query {
             let name = name.to_ascii_lowercase();
-            // The SDK for JavaScript adds the checksum of no data to each URL for an upload.
+            // Skip the CRC of an empty body, which the JavaScript SDK adds to every presigned upload URL.
             if !name.starts_with("x-amz-") || (name == "x-amz-checksum-crc32" && value == "AAAAAA==") {
                 continue;
             }
@@ -110,8 +112,8 @@ fn decoded(text: &str) -> Result<String> {
     }
 }
 
-/// The bucket and key that a request addresses. `key` is empty for bucket operations, and both are for
-/// ListBuckets.
+/// The bucket and key that a request addresses. `key` is empty for bucket operations; `bucket` is empty, too,
+/// for ListBuckets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Target {
     pub bucket: String,
@@ -148,7 +150,7 @@ impl Target {
         target.check().map(|()| target)
     }
 
-    /// Refuses names that no file can have, or that lead to what is no object.
+    /// Refuses buckets and keys that are not valid file names, or are reserved.
     pub fn check(&self) -> Result<()> {
         if self.bucket.is_empty() && self.key.is_empty() {
             return Ok(());
@@ -170,8 +172,7 @@ pub fn is_bucket_name(name: &str) -> bool {
     is_key_name(name.as_bytes()) && !name.contains('/') && name != UPLOADS && name != ".snapshot"
 }
 
-/// Refuses a name that S3 gives to no new bucket, since some clients cannot use it. Directories that exist are
-/// buckets whatever their names are.
+/// Enforces S3's naming rules for a new bucket, which some clients rely on. Existing directories are exempt.
 pub fn check_new_bucket(name: &str) -> Result<()> {
     let is_label = |label: &str| {
         let is_allowed = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');

@@ -76,7 +76,7 @@ impl Write for Escaped<'_> {
         let is_plain = |byte: u8| matches!(byte, b' '..=b'~') && !matches!(byte, b'<' | b'>' | b'&' | b'"');
         let mut rest = text;
         loop {
-            // Copying each character by itself would take a fifth of the time of a listing.
+            // Copy plain text in runs: copying by character would take a fifth of a listing's time.
             let (plain, other) = rest.split_at(rest.bytes().take_while(|byte| is_plain(*byte)).count());
             self.0.push_str(plain);
             let Some(c) = other.chars().next() else { return Ok(()) };
@@ -86,12 +86,13 @@ impl Write for Escaped<'_> {
                 '>' => self.0.push_str("&gt;"),
                 '&' => self.0.push_str("&amp;"),
                 '"' => self.0.push_str("&quot;"),
-                // Parsers change or refuse these. As references, they are at least never taken for another
-                // key.
+                // XML parsers normalize or refuse raw control characters. Escaped, they cannot turn one key
+                // into another.
                 '\0'..='\x1f' | '\u{7f}'..='\u{9f}' | '\u{2028}' => {
                     write!(self.0, "&#x{:x};", u32::from(c))?;
                 }
-                // Parsers refuse even references to these. Listings leave such keys out, unless they are encoded.
+                // XML forbids these characters even when escaped. Listings omit such keys unless they are
+                // URL-encoded.
                 _ if is_outside_xml(c) => self.0.push(char::REPLACEMENT_CHARACTER),
                 _ => self.0.push(c),
             }

@@ -9,11 +9,11 @@ use data_encoding::HEXLOWER;
 /// The ETag of an object, in quotes.
 pub fn etag(key: &str, info: &ObjectInfo) -> String {
     match info.tag {
-        // A directory is an object without data, and this is the MD5 of that.
+        // A directory is an empty object, so its ETag is the MD5 of no data.
         _ if key.ends_with('/') => "\"d41d8cd98f00b204e9800998ecf8427e\"".into(),
         Some(ContentTag { md5, parts: 0, .. }) => etag_of_md5(&md5),
         Some(ContentTag { md5, parts, .. }) => format!("\"{}-{parts}\"", HEXLOWER.encode(&md5)),
-        // With `-0`, no client takes it for an MD5.
+        // The suffix `-0` keeps clients from treating this ETag as an MD5.
         None => format!("\"{:032x}-0\"", Version::digest([info.version])),
     }
 }
@@ -32,8 +32,8 @@ pub fn failed(header: &str) -> Error {
     Kind::PreconditionFailed.because(format!("the object does not meet the condition {header}"))
 }
 
-/// Applies the four conditions of a read, whose headers begin with `start`. Returns whether the client lacks
-/// this version. Conditions on ETags override those on times, and times that cannot be read are ignored.
+/// Evaluates the four `If-*` headers of a read, each prefixed with `start`. Returns `false` for "not
+/// modified". ETag conditions override time conditions, and malformed times are ignored.
 pub fn is_modified(head: &Head, start: &str, etag: &str, mtime_ns: i64) -> Result<bool> {
     let header = |name: &str| head.header(&format!("{start}{name}"));
     let is_later =

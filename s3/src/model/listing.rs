@@ -40,7 +40,7 @@ pub struct Pager<'a> {
 }
 
 impl<'a> Pager<'a> {
-    /// For at most `max_items` items that are greater than `marker`.
+    /// Starts a page of at most `max_items` items after `marker`.
     pub fn new(prefix: &'a str, delimiter: &'a str, marker: &'a str, max_items: usize) -> Pager<'a> {
         let after = Some(marker.into());
         let mut pager =
@@ -83,7 +83,7 @@ impl<'a> Pager<'a> {
     fn skip_common_prefix(&mut self, key: &str) -> bool {
         let group = common_prefix(key, self.prefix, self.delimiter).filter(|_| self.delimiter != "/");
         let (Some(group), Some(after)) = (group, &mut self.after) else { return false };
-        // UTF-8 has no byte 0xff.
+        // UTF-8 never contains 0xff, so this cursor sorts after every key with the prefix.
         *after = [group.as_bytes(), &[0xff]].concat().max(std::mem::take(after));
         true
     }

@@ -1,5 +1,5 @@
-//! Keeps the headers of an object, and the gateway's notes about it, as extended attributes. Programs on
-//! mounts can set these, too, so nothing in them is trusted to be well-formed.
+//! Stores an object's headers and the gateway's own metadata as extended attributes. Programs on mounts can
+//! set these attributes, too, so they may be malformed.
 
 mod tags;
 
@@ -12,11 +12,11 @@ use client::objects::{Attributes, ObjectInfo, implied_content_type};
 use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 
 const XATTR_PREFIX: &str = "user.s3.";
-/// After `XATTR_PREFIX`, this stands for `x-amz-meta-`.
+/// Replaces a header's `x-amz-meta-` in the attribute name, after `XATTR_PREFIX`.
 const META: &str = "meta.";
 /// Maximum size of the names and values of an object's headers.
 const HEADERS_BYTES_MAX: usize = 8 * 1024;
-/// Linux allows no longer names of attributes.
+/// Linux's limit on the name of an extended attribute.
 const NAME_BYTES_MAX: usize = 255;
 
 /// The headers of HTTP that are kept.
@@ -34,7 +34,7 @@ pub const KEPT_HEADERS: [&str; 6] = [
 pub enum Xattr {
     /// The `amz-sdk-invocation-id` of the conditional request that stored the object.
     Invocation,
-    /// `ALGORITHM:BASE64` of a SHA, or with `-N` of any checksum that is made of those of the parts.
+    /// A SHA as `ALGORITHM:BASE64`, or a composite checksum of N parts as `ALGORITHM:BASE64-N`.
     Sha,
     /// See `parts::sizes`.
     PartSizes,
@@ -100,7 +100,7 @@ pub fn of_new_object(head: &Head, key: &str) -> Result<Attributes> {
     Ok(attributes)
 }
 
-/// The attributes with which the object `key` has these headers.
+/// Converts the headers of the object `key` into extended attributes.
 pub fn of_headers(headers: &HeaderMap, key: &str) -> Result<Attributes> {
     let (mut attributes, mut bytes) = (vec![], 0);
     for header in headers.keys() {

@@ -16,7 +16,7 @@ use std::ops::Range;
 pub const PARTS_MAX: u16 = 10_000;
 /// Minimum size of each part but the last.
 const PART_BYTES_MIN: u64 = 5 << 20;
-/// Maximum length of the note with the sizes of an object's parts.
+/// Maximum length of the attribute `Xattr::PartSizes`.
 const SIZES_BYTES_MAX: usize = 1024;
 
 pub fn part_number(text: Option<&str>) -> Result<u16> {
@@ -25,8 +25,8 @@ pub fn part_number(text: Option<&str>) -> Result<u16> {
     number.map(|number| number as u16).ok_or_else(wrong)
 }
 
-/// `NUMBER-LENGTH-MD5-CRC`, and the client's checksum if that is another one. Other data gets another name,
-/// so a late request never replaces a part that the client has chosen.
+/// The name of a part's file: `NUMBER-LENGTH-MD5-CRC`, plus the client's checksum if it uses another
+/// algorithm. The name depends on the data, so a delayed request cannot overwrite a part with different data.
 pub fn name(number: u16, length: u64, digests: &Digests) -> String {
     let mut name = format!("{number:05}-{length}-{}", HEXLOWER.encode(&digests.md5));
     for checksum in [&digests.crc].into_iter().chain(&digests.other) {
@@ -44,7 +44,7 @@ pub struct Part {
 }
 
 impl Part {
-    /// `None` if the gateway has not stored this file, or somebody has changed its length.
+    /// Parses a part's file name. `None` if the name is malformed, or does not match the file's length.
     pub fn of(file: &Listed) -> Option<Part> {
         let checksum = |text: &str| {
             let (algorithm, hex) = text.split_once('.')?;
@@ -95,7 +95,8 @@ impl RequestedPart {
         Ok(RequestedPart { number, md5, checksums: checksums.collect::<Result<_>>()? })
     }
 
-    /// A checksum of a kind that was not computed cannot be compared. The MD5 identifies the data without it.
+    /// Whether `part` has the requested MD5 and checksums. Algorithms that were not computed for `part` are
+    /// skipped.
     fn matches(&self, part: &Part) -> bool {
         let agrees = |ours: &Checksum| part.digests.get(ours.algorithm).is_none_or(|stored| stored == ours);
         self.md5 == part.digests.md5 && self.checksums.iter().all(agrees)
@@ -107,7 +108,7 @@ pub fn md5_of_list(list: &[RequestedPart]) -> [u8; 16] {
     list.iter().fold(Md5::new(), |md5, part| md5.chain_update(part.md5)).finalize().into()
 }
 
-/// The parts that a list names, and all other files of the upload.
+/// Splits an upload's files into the parts requested in `list`, and the unused files.
 pub fn choose(list: &[RequestedPart], files: &[Listed]) -> Result<(Vec<Part>, Vec<FileId>)> {
     let (mut found, mut unused) = (BTreeMap::new(), vec![]);
     for file in files {
@@ -169,7 +170,8 @@ pub fn sizes(parts: &[Part]) -> Option<String> {
     Some(runs.collect::<Vec<_>>().join(",")).filter(|sizes| sizes.len() <= SIZES_BYTES_MAX)
 }
 
-/// The ranges of an object's parts. `None` if `sizes` is not of an object with this length.
+/// Decodes the attribute `Xattr::PartSizes` into byte ranges. `None` if it is malformed, or does not add up
+/// to `length`.
 pub fn ranges(sizes: &str, length: u64) -> Option<Vec<Range<u64>>> {
     let (mut ranges, mut end) = (vec![], 0u64);
     for run in sizes.split(',') {

@@ -4,8 +4,8 @@ use crate::http::error::{Kind, Result, quoted};
 use crate::http::request::number;
 use std::ops::Range;
 
-/// What the header `Range` selects. `None` is all of the object: HTTP lets a server ignore what it does not
-/// understand, and S3 does so with several ranges.
+/// Parses the `Range` header. `None` means the whole object: as in S3, malformed and multiple ranges are
+/// ignored.
 pub fn of_header(header: &str, length: u64) -> Result<Option<Range<u64>>> {
     let Some((first, last)) = bounds(header) else { return Ok(None) };
     let range = match (number(first), number(last)) {

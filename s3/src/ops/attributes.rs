@@ -40,7 +40,7 @@ pub async fn get(call: Call) -> Result<Answer> {
 
 fn add_checksum(xml: &mut Xml, object: &Object) {
     if let Some((algorithm, value, kind)) = metadata::checksum(&object.info, &object.attributes) {
-        // Here, S3 leaves out the number of parts.
+        // In this response, S3 omits the checksum's suffix `-N`.
         let value = value.split('-').next().unwrap_or("");
         xml.element("Checksum", |xml| {
             xml.text(&algorithm.element(), value).text("ChecksumType", kind);
@@ -48,7 +48,7 @@ fn add_checksum(xml: &mut Xml, object: &Object) {
     }
 }
 
-/// The checksums of single parts are not kept.
+/// Adds a page of part numbers and sizes. Per-part checksums are not stored.
 fn add_parts(xml: &mut Xml, head: &Head, object: &Object) -> Result<()> {
     let Some(count) = object.info.tag.map(|tag| tag.parts).filter(|count| *count > 0) else { return Ok(()) };
     let most = head.header_number("x-amz-max-parts")?.unwrap_or(PAGE_MAX).min(PAGE_MAX);

@@ -17,7 +17,6 @@ use common::wire::client_master::SNAPSHOT_DIR;
 use futures::{StreamExt, TryStreamExt};
 
 const BUCKETS_MAX: usize = 10_000;
-/// Number of concurrent lookups while listing buckets.
 const CONCURRENT_LOOKUPS: usize = 16;
 
 pub async fn list(call: Call) -> Result<Answer> {
@@ -45,8 +44,8 @@ pub async fn list(call: Call) -> Result<Answer> {
     Ok(Answer::xml(xml))
 }
 
-/// An entry of the root, if it is a bucket that the S3 key may see, and when it was created. The masters keep
-/// no such time, so a directory that CreateBucket has not made shows that of its last change.
+/// Returns `entry` with its creation time, if it is a bucket that the S3 key may see. A directory not made by
+/// CreateBucket has no creation time, and reports its mtime.
 async fn if_visible(call: &Call, entry: Listed) -> client::Result<Option<(Listed, i64)>> {
     let Some(name) = entry.key.strip_suffix('/').filter(|name| is_bucket_name(name)) else { return Ok(None) };
     match call.bucket_named(name).stat(b"").await {
@@ -91,7 +90,7 @@ pub async fn create(call: Call, body: &mut RawBody) -> Result<Answer> {
 pub async fn delete(call: Call) -> Result<Answer> {
     let name = &call.target.bucket;
     let not_empty = |what: &str| Kind::BucketNotEmpty.because(format!("the bucket {name:?} has {what}"));
-    // An S3 key that may list all of the bucket also has a right to all uploads in it.
+    // This listing also authorizes aborting the uploads below: it needs access to the whole bucket.
     if let Some(item) = list::page(&call.bucket, "", "/", "", 1, |_| true).await?.0.first() {
         return Err(not_empty(&format!("objects, such as {:?}; delete them first", item.key)));
     }
@@ -102,7 +101,7 @@ pub async fn delete(call: Call) -> Result<Answer> {
     if deleted.as_ref().is_err_and(|error| error.code() == Some(Code::NotEmpty))
         && call.bucket.stat(b"").await?.attr.count <= 1
     {
-        // The masters look for snapshots only when the directory is empty.
+        // Check for snapshots now: the masters would report them only after the uploads are gone.
         if call.bucket.below(SNAPSHOT_DIR).stat(b"").await?.attr.count > 0 {
             return Err(client::Error::from(Refusal::new(Code::HasSnapshots, name)).into());
         }

@@ -1,5 +1,5 @@
-//! Makes a change under the condition of its request. The gateway turns an ETag into a version, and the entry
-//! in the masters' log decides.
+//! Conditional writes. The gateway resolves the request's ETag to a version, and the masters check that
+//! version atomically when they apply the write.
 
 use super::{Call, TRIES_MAX, contended};
 use crate::http::error::{Error, Result};
@@ -28,7 +28,7 @@ impl<'a> Commit<'a> {
         Ok(Commit { call, invocation: invocation.filter(is_useful), precondition })
     }
 
-    /// Whether an earlier attempt of this call has put the object. Then only its answer was lost.
+    /// Whether `object` was stored by an earlier attempt of this request, whose response was lost.
     fn has_put(&self, object: &Object) -> bool {
         self.invocation.is_some() && Xattr::Invocation.get(&object.attributes) == self.invocation
     }
@@ -60,7 +60,8 @@ impl<'a> Commit<'a> {
                 Precondition::Any => Condition::Any,
                 Precondition::Absent if tried == 0 => Condition::Absent,
                 Precondition::Absent if self.invocation.is_none() => return Err(failed("If-None-Match")),
-                // After a refusal, the ETag can still be the same: `chmod` changes versions, too.
+                // Check the ETag again after a version conflict: `chmod`, for example, changes the version
+                // but can keep the ETag.
                 precondition => match self.call.stat_for_write(key).await? {
                     Some(object) if self.has_put(&object) && object.info.tag == tag => {
                         return Ok(Attempt::Done(object.info));

@@ -1,5 +1,5 @@
-//! CompleteMultipartUpload. No part is deleted before the commit: two requests with different lists
-//! would destroy each other's parts, and one with a failed condition its own.
+//! CompleteMultipartUpload. No part is deleted before the commit, because a concurrent request with another
+//! list, or a retry after a failed precondition, may still need it.
 
 use super::commit::{Attempt, Commit};
 use super::uploads::{Upload, no_upload};
@@ -66,7 +66,7 @@ async fn complete(call: &Call, list: &[RequestedPart]) -> Result<(ObjectInfo, At
     Err(contended())
 }
 
-/// The algorithm of the object's checksum, if that is made of the checksums of the parts. A SHA always is.
+/// The upload's checksum algorithm if its checksum is composite, as a SHA always is.
 fn composed_algorithm(head: &Head, upload: &Upload) -> Result<Option<Algorithm>> {
     let begun = Xattr::UploadChecksumType.get(&upload.attributes);
     let asked = checksum::type_in_header(head, upload.algorithm)?;

@@ -44,7 +44,7 @@ impl Changes {
         })
     }
 
-    /// The attributes of the copy, without the notes about its data.
+    /// The attributes of the copy, except for those that `copy_data_xattrs` adds.
     fn attributes(&self, call: &Call, from: &Target, source: &Source) -> Result<Attributes> {
         let mut attributes = if self.replaces_metadata {
             metadata::of_headers(&call.head.headers, call.key())?
@@ -106,13 +106,13 @@ async fn with_data(
     Ok((commit.run(tag, attributes.clone(), put).await?.done()?, attributes))
 }
 
-/// Changes only the metadata, of the version that the conditions were checked with.
+/// Replaces only the object's metadata. Retries if the object changes after the preconditions were checked.
 async fn onto_itself(
     call: &Call,
     commit: &Commit<'_>,
     changes: &Changes,
 ) -> Result<(ObjectInfo, Attributes)> {
-    // These change nothing here, but they do in S3, which therefore accepts them.
+    // These headers have no effect in Cairn, but S3 counts them as a change, and so allows the copy.
     let others = ["x-amz-storage-class", "x-amz-server-side-encryption"];
     let has_purpose = changes.replaces_metadata
         || changes.tags.is_some()

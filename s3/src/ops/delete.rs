@@ -47,7 +47,7 @@ async fn if_matching(call: &Call, key: &str, precondition: &Precondition) -> Res
 
 pub async fn many(call: Call, body: &mut RawBody) -> Result<Answer> {
     let expected = Declared::of(&call.head)?;
-    // A damaged list would delete other objects. A signed body is protected as well as by a checksum.
+    // Require a checksum or a signed body, because a corrupted list would delete the wrong objects.
     let is_signed = matches!(call.payload, Payload::Digest(_) | Payload::Chunks { signer: Some(_), .. });
     if expected.md5.is_none() && expected.algorithm.is_none() && !is_signed {
         let message = "DeleteObjects needs Content-MD5 or an x-amz-checksum header";
@@ -83,7 +83,7 @@ async fn delete_all(call: &Call, keys: &[&str], items: &[Fields]) -> Result<Vec<
     let deletions = plain.iter().map(|at| deletion(keys[*at], Condition::Any)).collect();
     let codes = call.bucket.delete(deletions).await.map_err(Error::of_change)?;
     for (at, code) in plain.into_iter().zip(codes) {
-        // The entry has been applied, so this refusal is certain.
+        // The masters have applied the batch, so a refused key was definitely not deleted.
         let refusal = code.map(|code| client::Error::from(Refusal::new(code, keys[at])));
         results[at] = refusal.filter(|error| !is_missing(error)).map_or(Ok(()), |error| Err(error.into()));
     }

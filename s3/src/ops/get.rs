@@ -75,8 +75,8 @@ async fn attempt(call: &Call) -> Result<Answer> {
     Ok(answer.with("content-length", count.to_string()))
 }
 
-/// The range of a part, and the number of parts if it was uploaded so. Where their sizes are not known, all
-/// of the object is its only part.
+/// The byte range of part `number`, and the part count of a multipart object. An object with unknown part
+/// sizes counts as one part.
 fn part(source: &Source, number: u16) -> Result<(Range<u64>, Option<usize>)> {
     let has_parts = source.info.tag.is_some_and(|tag| tag.parts > 0);
     let sizes = Xattr::PartSizes.get(&source.attributes).filter(|_| has_parts);

@@ -88,7 +88,6 @@ pub fn marker_of_token(token: &str) -> Result<String> {
 struct Listing<'a> {
     query: Query<'a>,
     items: Vec<Item>,
-    /// The marker of the next page.
     next: Option<String>,
     xml: Xml,
 }
@@ -111,7 +110,7 @@ impl<'a> Listing<'a> {
         self.xml.optional(name, key.map(|key| self.query.encoded(key)));
     }
 
-    /// Each object becomes an `element` that ends with `markup`.
+    /// Builds the response, with one `element` per object. `markup` is appended inside each element.
     fn finish(self, element: &str, markup: &[&'static str]) -> Answer {
         let Listing { query, items, mut xml, .. } = self;
         for (key, info) in items.iter().filter_map(|item| Some((&item.key, item.info.as_ref()?))) {

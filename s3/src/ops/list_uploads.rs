@@ -17,7 +17,6 @@ use futures::TryStreamExt;
 use std::collections::BTreeSet;
 use std::pin::pin;
 
-/// Number of concurrent lookups while listing uploads.
 const CONCURRENT_LOOKUPS: usize = 16;
 const ORIGIN: &str = "<Initiator><ID>cairn</ID><DisplayName>cairn</DisplayName></Initiator><StorageClass>STANDARD</StorageClass>";
 
@@ -25,7 +24,7 @@ pub async fn parts(call: Call) -> Result<Answer> {
     let max_items = call.head.page_size("max-parts", ITEMS_MAX)?;
     let marker = call.head.param_number("part-number-marker")?.unwrap_or(0).min(PARTS_MAX.into());
     let upload = Upload::open(&call).await?;
-    // In a part's name `-` follows the number. `.` sorts after it, so this skips all versions of the marker's
+    // Part files are named `NUMBER-...`, and `.` sorts after `-`, so this skips all versions of the marker's
     // part.
     let all: Vec<Part> = upload.files(&format!("{marker:05}.")).await?.iter().filter_map(Part::of).collect();
     let versions = all.chunk_by(|a, b| a.number == b.number);
@@ -80,7 +79,7 @@ async fn first_uploads(
     key_marker: &str,
     id_marker: Option<&str>,
 ) -> Result<BTreeSet<(String, Option<String>)>> {
-    // An S3 key sees the uploads of the keys that it may list.
+    // Permission check: listing uploads needs the right to list the prefix.
     call.bucket.list_page(query.prefix.as_bytes(), b"", true, 1).await?;
     let keyed = uploads::all(&call.unrestricted_bucket()).map_ok(|(id, _)| with_key(call, query.prefix, id));
     let (mut keyed, mut page) = (pin!(keyed.try_buffered(CONCURRENT_LOOKUPS)), BTreeSet::new());

@@ -17,7 +17,8 @@ use hyper::StatusCode;
 use percent_encoding::utf8_percent_encode;
 use std::ops::RangeInclusive;
 
-/// `lengths` are those that the policy allows, and `sent` is the length of the whole form, if that is known.
+/// Handles PostObject. `lengths` is the range of file sizes that the policy allows, and `sent` the size of
+/// the whole form, if known.
 pub async fn object(
     call: Call,
     fields: Fields,

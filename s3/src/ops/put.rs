@@ -54,7 +54,7 @@ pub async fn part(call: Call, body: &mut RawBody) -> Result<Answer> {
     check_size(length)?;
     let upload = Upload::open(&call).await?;
     let algorithm = expected.algorithm.or(upload.algorithm);
-    // All parts need CRCs of one kind, whatever the client sends with each.
+    // Use one CRC algorithm for all parts, whatever the client sends, so that their CRCs can be combined.
     let wanted = upload.algorithm.unwrap_or(Algorithm::stored_crc(None));
     let (staged, digests) = receive(&call, body, length, expected, Some(wanted)).await?;
     upload.add(number, &staged, &digests).await?;
@@ -93,7 +93,7 @@ pub async fn redact_error<T>(call: &Call, stored: client::Result<T>) -> Result<T
         call.stat_for_write(call.key()).await?;
     }
     match stored {
-        // The figures can be those of a directory that the S3 key may not see.
+        // Drop the quota's figures, which may belong to a directory that the S3 key may not see.
         Err(error) if error.code() == Some(Code::QuotaExceeded) => {
             Err(client::Error::from(Refusal::new(Code::QuotaExceeded, "it has no room for this data")).into())
         }

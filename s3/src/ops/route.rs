@@ -1,5 +1,5 @@
-//! Decides which operation a request is. Each operation lists the parameters that it knows: a change with
-//! another one means something else, and must not be taken for a put or a delete.
+//! Maps a request to its operation. A mutating request with an unknown parameter is refused, since it may be
+//! an unsupported operation that must not run as a put or a delete.
 
 pub mod features;
 
@@ -101,7 +101,7 @@ impl Op {
             )
     }
 
-    /// Whether a signature of version 2 is enough.
+    /// Whether the operation reads or uploads one object or part. Only these accept a version 2 signature.
     pub fn moves_one_object(self) -> bool {
         matches!(self, Op::GetObject | Op::HeadObject | Op::PutObject | Op::UploadPart)
     }

@@ -1,5 +1,5 @@
-//! The settings of buckets and objects. None is stored: the gateway reports what follows from its options, or
-//! else answers as S3 does where a setting was never made. It accepts only changes that ask for that same state.
+//! Bucket and object settings, none of which is stored. A read reports the gateway's options, or else S3's
+//! default. A write succeeds only if it requests the state that is already in effect.
 
 use super::{Call, stat};
 use crate::body::RawBody;
@@ -96,7 +96,7 @@ fn named(call: &Call) -> &'static Setting {
     setting.expect("the route has found it")
 }
 
-/// Whether the ACL has a grant for everybody. A bucket's ACL never has, since it would allow listings.
+/// Whether the target's ACL is `public-read`. Never true for a bucket, where that would mean public listings.
 async fn has_public_acl(call: &Call) -> Result<bool> {
     Ok(!call.key().is_empty() && is_public(&call.shared, &call.target).await?)
 }
@@ -143,7 +143,8 @@ pub(super) async fn put(call: Call, body: &mut RawBody) -> Result<Answer> {
     }
 }
 
-/// Whether a request asks for the ACL `public-read`. The only other one that is not refused is `private`.
+/// Returns `true` if the request asks for the ACL `public-read`, and `false` for `private`. Refuses all other
+/// ACLs.
 fn asks_for_public_acl(head: &Head, document: &[u8]) -> Result<bool> {
     if let Some(canned) = head.header("x-amz-acl").filter(|_| document.is_empty()) {
         return Ok(canned.eq_ignore_ascii_case("public-read"));

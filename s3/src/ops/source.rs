@@ -1,5 +1,5 @@
-//! An object that is being read. One that is replaced keeps its bytes, but a mount can overwrite them in
-//! place: so a read is only complete when the version, or the CRC, shows that nothing has changed.
+//! Reads an object consistently. A put does not disturb readers, but a mount can overwrite the data in place.
+//! So a read completes only once the CRC or the version shows that nothing changed.
 
 use super::{Call, lookup_error};
 use crate::body::checksum::{Checksum, Hasher};
@@ -39,8 +39,7 @@ impl Source {
         self.info.version.length
     }
 
-    /// Fails if the data may have changed since it was opened. `is_suspect` says that it does not match its
-    /// CRC.
+    /// Fails if the data may have changed since the object was opened. Set `is_suspect` after a CRC mismatch.
     pub async fn check_unchanged(&self, is_suspect: bool) -> Result<()> {
         let state = self.bucket.data_state(self.target.key.as_bytes(), &self.info).await?;
         if state == DataState::Changed || (is_suspect && state == DataState::Overwriting) {
@@ -49,7 +48,7 @@ impl Source {
         Ok(())
     }
 
-    /// The data of a range. Its last bytes are held back until all of it is known to be right.
+    /// Streams a range. The last bytes are withheld until the whole range is verified.
     pub fn read(self, range: Range<u64>) -> BoxStream<'static, Result<Bytes>> {
         let Some(reader) = self.reader.as_ref().filter(|reader| !reader.is_empty()) else {
             return stream::empty().boxed();
@@ -70,7 +69,7 @@ struct VerifiedRead {
     source: Source,
     data: BoxStream<'static, client::Result<Bytes>>,
     left: u64,
-    /// If all of an object with a tag is read: the CRC so far, and that of the tag.
+    /// The running CRC and the expected one. Set only for a full read of an object with a content tag.
     crc: Option<(Hasher, Checksum)>,
 }
 
@@ -87,7 +86,7 @@ impl VerifiedRead {
         }
         if self.left == 0 {
             let is_right = self.crc.take().map(|(hasher, crc)| hasher.finish() == crc.bytes());
-            // The right CRC proves more than the version, and needs no request.
+            // A matching CRC proves that the data is intact, which saves the version check at the masters.
             if is_right != Some(true) {
                 self.source.check_unchanged(is_right.is_some()).await?;
             }

@@ -1,6 +1,6 @@
-//! Begins, finds and aborts uploads in parts. Each is a directory in the bucket's `UPLOADS`, with the key and
-//! the headers as attributes. The gateway uses it by its own rights, after it has checked those of the S3
-//! key.
+//! Creates, finds and aborts multipart uploads. An upload is a directory in the bucket's `UPLOADS`, with the
+//! object's key and headers as attributes. The gateway checks the S3 key's rights, and then accesses that
+//! directory with its own.
 
 use super::Call;
 use super::put::{check_directory, content};
@@ -23,7 +23,8 @@ use std::pin::pin;
 
 /// Maximum number of files in an upload that can be listed: five versions of each part.
 const FILES_MAX: usize = 50_000;
-/// Number of digits at the beginning of an ID that are its time, in milliseconds. So IDs sort by age.
+/// An upload ID begins with its creation time in milliseconds, as this many hex digits, so that IDs sort by
+/// age.
 const TIME_DIGITS: usize = 12;
 
 /// An upload that the request's S3 key may use.
@@ -36,7 +37,7 @@ pub(super) struct Upload {
 }
 
 impl Upload {
-    /// The upload that a request names, if that is for the request's key.
+    /// Opens the upload in the `uploadId` parameter. Fails if it belongs to another object key.
     pub async fn open(call: &Call) -> Result<Upload> {
         let id = call.head.param("uploadId").filter(|id| is_id(id)).ok_or_else(no_upload)?;
         let directory = call.bucket.upload(id);
@@ -56,7 +57,7 @@ impl Upload {
         let put = || self.directory.put(name.as_bytes(), content(staged), Put::default());
         let mut added = put().await;
         if matches!(&added, Err(error) if error.code() == Some(Code::QuotaExceeded)) {
-            // Even if there is nothing to delete, a request for another part may just have freed space.
+            // Retry even if no part was deleted, since a concurrent request may just have freed space.
             self.drop_superseded().await?;
             added = put().await;
         }
@@ -71,7 +72,7 @@ impl Upload {
         };
         let deletions: Vec<Deletion> =
             parts::superseded(&self.files("").await?).into_iter().map(deletion).collect();
-        // Another request may have deleted some of them, which frees the space just the same.
+        // Ignore the results for single parts: a concurrent request may have deleted them already.
         self.directory.delete(deletions).await.map(drop).map_err(|error| upload_error(error.into()))
     }
 
@@ -87,9 +88,8 @@ impl Upload {
     }
 }
 
-/// Whether the request's S3 key, which has a right to the key of this upload, may use the upload. An upload
-/// does not follow a renamed directory, so its object key may now lie in another user's directory. Hence it is only for the S3 key
-/// that has begun it, and for those that have a right to the whole bucket.
+/// Whether the request's S3 key began this upload, or has access to the whole bucket. Access to the object
+/// key is not enough: after a directory is renamed, that key may lie in another user's directory.
 pub(super) async fn may_use_upload(call: &Call, upload: &Attributes) -> client::Result<bool> {
     let by = Xattr::UploadBy.get(upload).and_then(|number| number.parse().ok()).map(ClientNumber);
     if by == Some(call.s3_key.client) {
@@ -115,7 +115,7 @@ pub(super) fn no_upload() -> Error {
     Kind::NoSuchUpload.because("this key has no such upload; it may have been completed or aborted")
 }
 
-/// The error of a request that had the upload's directory as its bucket.
+/// Maps `NoSuchBucket` to `NoSuchUpload`, since an upload's directory is accessed as a bucket.
 fn upload_error(error: Error) -> Error {
     if error.kind == Kind::NoSuchBucket { no_upload() } else { error }
 }
@@ -167,8 +167,8 @@ pub(super) fn all(bucket: &Bucket) -> impl Stream<Item = client::Result<(String,
     })
 }
 
-/// Moves the uploads that got no part since `before_ns` into the trash, and returns their number. They are not
-/// deleted for good, because a client can move any files into such a directory, and set its time.
+/// Moves uploads whose last part is older than `before_ns` to the trash, and returns their number. Deleting
+/// them for good would let a client bypass the trash, by moving files into an upload and backdating it.
 pub async fn end_all(bucket: &Bucket, before_ns: i64) -> client::Result<usize> {
     let (mut uploads, mut ended) = (pin!(all(bucket)), 0);
     while let Some((id, changed_ns)) = uploads.try_next().await? {

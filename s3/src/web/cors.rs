@@ -57,14 +57,13 @@ impl Cors {
         if self.is_off() {
             return answer;
         }
-        // Otherwise a cache would give a page the answer that was made for a request without an origin.
+        // Without `Vary`, a cache could serve a page a response that lacks the CORS headers.
         let answer = answer.with("vary", "Origin");
         let Some(allowed) = origin.and_then(|origin| self.allowed(origin.as_bytes())) else { return answer };
         // The wildcard would do for browsers, but some libraries look for `ETag` in this list.
         answer.with("access-control-allow-origin", allowed).with("access-control-expose-headers", "ETag, *")
     }
 
-    /// The answer to GetBucketCors.
     pub fn describe(&self) -> Xml {
         let mut xml = Xml::new("CORSConfiguration");
         xml.element("CORSRule", |xml| {

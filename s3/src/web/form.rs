@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::pin::pin;
 
-/// Maximum size of all that comes before the data of the file, and of all that follows it.
+/// Maximum size of the fields before the file. The same limit applies to the fields after it.
 const FIELDS_BYTES_MAX: usize = 32 * 1024;
 const FIELDS_MAX: usize = 100;
 /// The limit of RFC 2046.
@@ -70,8 +70,8 @@ impl Fields {
         Ok(())
     }
 
-    /// The head of the equivalent PutObject request. Nothing signs the headers of the form's own request, so of
-    /// these only the host is kept, for the address in the answer.
+    /// The head of the equivalent PutObject request. The POST's own headers are unsigned, so only `Host` is
+    /// kept, for the response's `Location`.
     pub fn head(&self, request: &Head) -> Result<Head> {
         let mut headers = HeaderMap::new();
         headers.extend(request.headers.get("host").map(|host| (hyper::header::HOST, host.clone())));
@@ -102,14 +102,12 @@ impl Fields {
     }
 }
 
-/// Gives the parser a piece of the body only when it cannot go on. By itself, the parser would take all that has
-/// arrived, and would search for the end of a header without a limit.
+/// Feeds the multipart parser on demand, up to a byte limit. Otherwise the parser would buffer all available
+/// input, and search for the end of a header without bound.
 struct Feeder<'a> {
     body: BoxStream<'a, Result<Bytes>>,
-    /// Bytes received but not yet given to the parser.
     rest: Bytes,
     to_parser: UnboundedSender<std::result::Result<Bytes, Infallible>>,
-    /// How many more bytes the parser may get.
     allowance: usize,
 }
 

@@ -4,11 +4,11 @@
 use crate::http::answer::Answer;
 use hyper::header::CONTENT_TYPE;
 
-/// Without `allow-same-origin`, a page gets an origin that equals no other. It can then do what a page of any
-/// foreign site can, so reports and other pages with scripts still work.
+/// Without `allow-same-origin`, a page gets an opaque origin. Its scripts still run, but with no more access
+/// than a foreign site has.
 const POLICY: &str = "sandbox allow-scripts allow-forms allow-modals allow-popups allow-downloads";
 
-/// Adds the protection to the answer with an object, which has its final `Content-Type`.
+/// Adds the sandbox headers to an object's response. `Content-Type` must already be final.
 pub fn confine(answer: Answer) -> Answer {
     let kind = answer.headers.get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
     let answer =
@@ -25,7 +25,7 @@ fn is_passive(content_type: &str) -> bool {
             !format.is_empty() && format.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
         ["image", "audio", "video"].contains(&kind) && is_word && !format.contains("svg")
     });
-    // Of a list of types, browsers take the last.
+    // A list of types is never passive: browsers use the last type, and only the first was checked.
     (is_media || essence == "application/pdf") && !content_type.contains(',')
 }
 

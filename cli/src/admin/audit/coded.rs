@@ -26,7 +26,6 @@ pub(super) struct WrongParity {
 /// Whether the rebuild of a wrong strip has started.
 #[derive(Clone, Copy)]
 pub(super) enum RebuildStatus {
-    /// No rebuild was requested.
     NotRequested,
     /// The masters are busy with other rebuilds.
     Postponed,

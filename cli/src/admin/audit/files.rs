@@ -46,7 +46,6 @@ pub(super) struct Files<'a> {
 }
 
 impl<'a> Files<'a> {
-    /// The files below `root`, without those before the path `from`.
     pub async fn below(client: &'a Client, root: &[u8], from: Option<&[u8]>) -> Result<Files<'a>, Error> {
         let entries = vec![(root.to_vec(), client.lookup(root).await?)];
         let (root, mut snapshots) = (PathOrder::of(root), vec![]);
@@ -100,7 +99,7 @@ impl<'a> Files<'a> {
         if attr.kind != FileKind::File || place < self.from {
             return Ok(None);
         }
-        // The exact layout would need the last chunk's primary, which may be lost.
+        // Use the layout as last reported: the exact one needs the last chunk's primary, which may be lost.
         let layout = self.client.reported_layout(attr.file).await?;
         let handles = layout.chunks().iter().map(|chunk| chunk.config.handle);
         let is_new = |handle: &ChunkHandle| self.seen.as_mut().is_none_or(|seen| seen.insert(*handle));

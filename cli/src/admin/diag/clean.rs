@@ -12,7 +12,6 @@ const REMOVED: &str = "(removed)";
 pub struct NameCleaner {
     /// Local directories, whose paths are not redacted.
     pub local: Vec<String>,
-    /// The ids of files by their paths, as far as they are known.
     pub ids: BTreeMap<String, String>,
 }
 
@@ -103,7 +102,8 @@ impl NameCleaner {
     }
 
     fn clean_line(&self, line: &str) -> String {
-        // The names in events are chosen by users, and can look like anything.
+        // Audit events contain arbitrary user-chosen names, so redact everything from the first possible name
+        // on.
         if let Some(at) = line.find(" audit: ").and_then(|at| Some(at + line[at..].find(['/', '@', '"'])?)) {
             return self.clean_line(&line[..at]) + REMOVED;
         }

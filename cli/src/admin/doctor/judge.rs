@@ -1,4 +1,4 @@
-//! Judges what `cairn admin doctor` has measured. These functions do not look at the machine themselves.
+//! Rates the measurements of `cairn admin doctor`. This module does no I/O.
 
 use crate::support::output::format_bytes;
 use common::limits::{CONNS_MAX, DISK_LATE_MS, FULL_PERMILLE};
@@ -118,7 +118,7 @@ pub fn io_uring(refused: Option<&std::io::Error>) -> Finding {
     Finding::warning("io_uring", found, remedy)
 }
 
-/// `limit` is how many files a process may have open, and `ports` the number of data ports of the largest server.
+/// Rates the file descriptor `limit` for a server with `ports` data ports.
 pub fn open_files(limit: u64, ports: u64) -> Finding {
     let conns = conns_max(CONNS_MAX, limit, ports.max(1));
     if conns < CONNS_MAX {
@@ -129,7 +129,7 @@ pub fn open_files(limit: u64, ports: u64) -> Finding {
     Finding::ok("LimitNOFILE", format!("{limit} open files"))
 }
 
-/// `limit` is how many bytes a process may lock in memory; `None` means any number.
+/// Rates the `limit` on locked memory, in bytes. `None` means unlimited.
 pub fn locked_memory(limit: Option<u64>, stores: u64) -> Finding {
     let needed = stores.max(1) * RING_BYTES;
     match limit {
@@ -143,7 +143,7 @@ pub fn locked_memory(limit: Option<u64>, stores: u64) -> Finding {
     }
 }
 
-/// `kind` is the type of the file system (`f_type` of statfs(2)).
+/// Rates a file system by its type (`f_type` of statfs(2)).
 pub fn file_system(kind: u64) -> Finding {
     let (level, name, remedy) = match kind {
         0xef53 => (Level::Ok, "ext4", ""),
@@ -215,7 +215,7 @@ pub fn write_latency(role: Role, times: &WriteTimes) -> Finding {
     Finding::new(level, "disk", found, remedy)
 }
 
-/// `free` and `total` are bytes of the file system.
+/// Rates the free space of a file system. Sizes are in bytes.
 pub fn space(role: Role, free: u64, total: u64) -> Finding {
     let found = format!("{} of {} free", format_bytes(free), format_bytes(total));
     let used_permille = u128::from(total.saturating_sub(free)) * 1000 / u128::from(total.max(1));

@@ -9,7 +9,6 @@ use common::{ServerId, StoreId};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ServerName {
     Id(ServerId),
-    /// The host name or IP address of the chunkserver.
     Host(String),
 }
 

@@ -1,6 +1,5 @@
-//! Finds `suid` and `dev` among the options that the administrator has given to mount(8). It does not pass them on,
-//! because they are its defaults. But Cairn's defaults are `nosuid` and `nodev`. So the helper looks where mount(8) has
-//! found them: in its command line, and in fstab(5).
+//! Recovers the options `suid` and `dev` from mount(8)'s command line and from fstab(5). mount(8) treats them
+//! as defaults and does not pass them to its helpers, but Cairn's defaults are `nosuid` and `nodev`.
 
 use crate::mount::options::split;
 use std::path::Path;
@@ -75,7 +74,7 @@ fn options_in<'a>(fstab: &'a str, source: &str, point: &Path) -> Option<&'a str>
     })
 }
 
-/// The `OMITTED` options that occur in `lists`, unless mount(8) has passed their negation.
+/// The `OMITTED` options that occur in `options`, unless mount(8) has passed their negation.
 fn requested_options(options: &[String], passed: &[String]) -> Vec<&'static str> {
     let has = |options: &[String], option: &str| {
         options.iter().flat_map(|list| split(list)).any(|word| word == option)
@@ -86,7 +85,7 @@ fn requested_options(options: &[String], passed: &[String]) -> Vec<&'static str>
         .collect()
 }
 
-/// The options to add to those that mount(8) has passed on. There are none if another program has called the helper.
+/// The requested options that mount(8) has not passed on. Empty if the caller is not mount(8).
 pub fn options(source: &str, point: &Path, passed: &[String]) -> Vec<&'static str> {
     let line = std::fs::read(format!("/proc/{}/cmdline", std::os::unix::process::parent_id()));
     let line = String::from_utf8_lossy(&line.unwrap_or_default()).into_owned();

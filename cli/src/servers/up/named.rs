@@ -6,7 +6,7 @@ use anyhow::bail;
 use ops::cluster::CLIENT_FILE;
 use std::path::{Path, PathBuf};
 
-/// The directory of the cluster to be stopped: `dir`, or that of a cluster named as for any other command.
+/// The directory of the cluster to stop: `--dir`, else that of `--cluster`, else the default.
 pub fn local_dir(dir: Option<PathBuf>, cluster: Option<String>) -> PathBuf {
     let named = dir.or(cluster.map(PathBuf::from)).unwrap_or(DEFAULT_DIR.into());
     match named.parent() {

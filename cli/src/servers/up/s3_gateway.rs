@@ -40,7 +40,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The value of `--s3`: whether it is given, and its address.
 pub type S3Arg = Option<Option<SocketAddr>>;
 
-/// The running gateway. It is killed when this is dropped.
+/// The gateway's process, which is killed on drop.
 pub struct Gateway {
     child: Child,
     log: PathBuf,
@@ -52,7 +52,7 @@ fn saved_address(dir: &Path) -> Option<SocketAddr> {
     endpoint.strip_prefix("http://")?.parse().ok()
 }
 
-/// Where the gateway shall listen, if there is to be one. Port 0 keeps the port that it has chosen before.
+/// The gateway's address; `None` if no gateway is wanted. Port 0 reuses the port of the previous start.
 fn address(dir: &Path, arg: S3Arg) -> Option<SocketAddr> {
     match (arg, saved_address(dir)) {
         (Some(Some(addr)), Some(earlier)) if addr.port() == 0 && addr.ip() == earlier.ip() => Some(earlier),
@@ -82,10 +82,10 @@ pub fn print_usage(dir: &Path) {
 }
 
 impl Gateway {
-    /// Starts the gateway if it is asked for, or if the cluster had one before. In the second case a failure
-    /// does not keep the cluster from running. `client` is the administrator, if the masters answer.
+    /// Starts the gateway if `--s3` is given or the cluster had one before. A failure is fatal only with
+    /// `--s3`. `client` is the administrator, or `None` if the masters do not answer.
     ///
-    /// Call it from a thread that lives as long as the cluster, because the process ends with its thread.
+    /// The gateway dies with the calling thread, so that thread must live as long as the cluster.
     pub async fn start(dir: &Path, arg: S3Arg, client: Option<&Client>) -> anyhow::Result<Option<Gateway>> {
         let Some(addr) = address(dir, arg) else { return Ok(None) };
         let started = async {
@@ -148,8 +148,8 @@ impl Gateway {
     }
 }
 
-/// Writes the gateway's files, and returns its address. It replaces credentials that the masters refuse:
-/// a removed S3 key must not come back with the same secret.
+/// Writes the gateway's files, and returns its address. Refused credentials are replaced by new ones, so that
+/// a removed S3 key does not return with the same secret.
 async fn prepare(dir: &Path, mut addr: SocketAddr, client: &Client) -> anyhow::Result<SocketAddr> {
     ensure_certificate(client)?;
     if addr.port() == 0 {

@@ -13,9 +13,8 @@ use ops::cluster::{self, Cluster, Spec};
 use std::collections::BTreeSet;
 use std::path::Path;
 
-/// Starts all servers, and adds chunkservers up to the requested number. Also returns whether the cluster is up;
-/// if not, it waits for other hosts. A host without a master gets no client, since its chunkserver may not use
-/// files.
+/// Starts all servers, and adds chunkservers up to the requested number. Returns a client (only on a host
+/// with a master), and whether the cluster is up or still waits for other hosts.
 pub async fn start(cluster: &mut Cluster, spec: &Spec, args: &Up) -> anyhow::Result<(Option<Client>, bool)> {
     let names = cluster.chunkservers()?;
     let more = args.chunkservers.map_or(0, |wanted| i64::from(wanted) - names.len() as i64);
@@ -62,9 +61,9 @@ pub async fn start(cluster: &mut Cluster, spec: &Spec, args: &Up) -> anyhow::Res
     Ok((Some(client), true))
 }
 
-/// Initializes a new cluster. The root directory gets this user as its owner, who can then write to it
-/// through a mount. If there are fewer chunkservers than files usually have replicas, files get one replica
-/// per chunkserver, unless other hosts shall join.
+/// Initializes a new cluster. Makes this user the owner of the root directory, so that writes through a mount
+/// work. Lowers the replication to the number of chunkservers if they are too few, unless `others_join`, and
+/// returns the lowered value.
 pub async fn set_up_new_cluster(
     cluster: &Cluster,
     client: &Client,
@@ -86,8 +85,8 @@ pub fn reduced_replication(dir: &Path) -> anyhow::Result<Option<u8>> {
     Ok(u8::try_from(chunkservers).ok().filter(|n| *n < REPLICATION_DEFAULT))
 }
 
-/// Marks a small cluster as intentional, which silences the health warning, if the command line set its size
-/// and all its servers are in this directory.
+/// Silences the health warning about a small cluster, if the user chose its size and all its servers are in
+/// this directory.
 pub async fn accept_size(cluster: &Cluster, client: &Client, args: &Up) -> anyhow::Result<()> {
     let chunkservers = cluster.chunkservers()?.len();
     let masters = cluster.names()?.len() - chunkservers;

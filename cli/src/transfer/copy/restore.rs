@@ -115,7 +115,8 @@ pub(super) async fn prepare(client: &Client, original: &Attr, to: &[u8]) -> clie
     if now.ctime_ns != original.ctime_ns {
         return Ok(true);
     }
-    // The masters may not know the latest writes yet.
+    // Equal ctimes prove nothing, since the masters may not know the latest writes yet. Compare the exact
+    // states.
     let state = async |file| {
         let exact = client.stat_with_layout(&inode_path(file)).await.ok()?;
         Some((exact.version()?, exact.attr.length, exact.serial))

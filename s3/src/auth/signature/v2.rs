@@ -1,4 +1,5 @@
-//! Signatures of version 2, in URLs. They cover little of a request, so all that they leave out is refused.
+//! Version 2 signatures in URLs. They cover only part of a request, so unsigned parameters and `x-amz-*`
+//! headers are refused.
 
 use super::{SKEW_SECONDS_MAX, URL_SECONDS_MAX, expired, mismatch};
 use crate::http::error::{Error, Kind, Result, quoted};
@@ -38,7 +39,7 @@ impl Signature {
         if end - now > URL_SECONDS_MAX + SKEW_SECONDS_MAX {
             return Err(Kind::AccessDenied.because("a URL can be valid for 7 days at most"));
         }
-        // `boto3` repeats these in the URL. What is signed and used is the header.
+        // `boto3` repeats these two headers in the URL. Only the headers are signed, so drop the parameters.
         head.query.retain(|name, _| name != "content-type" && name != "content-md5");
         let header = head.headers.keys().map(|name| name.as_str()).find(|name| name.starts_with("x-amz-"));
         let param = head.query.keys().map(String::as_str).find(|name| !SIGNED_PARAMS.contains(name));
@@ -74,7 +75,6 @@ impl Signature {
     }
 }
 
-/// The error for a request that needs signature version 4.
 pub fn needs_v4(what: &str) -> Error {
     let remedy = "sign with version 4 (`signature_version = s3v4`)";
     Kind::AccessDenied.because(format!("a signature of version 2 does not allow {what}; {remedy}"))

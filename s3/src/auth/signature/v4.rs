@@ -29,7 +29,7 @@ impl Signature {
         let kind = Kind::AuthorizationHeaderMalformed;
         let Some((ALGORITHM, fields)) = head.header("authorization").and_then(|text| text.split_once(' '))
         else {
-            // s3cmd changes to version 4 when it reads exactly this.
+            // s3cmd switches to version 4 when it receives exactly this message.
             let message = "The authorization mechanism you have provided is not supported. Please use AWS4-HMAC-SHA256.";
             return Err(Kind::InvalidRequest.because(message));
         };
@@ -96,7 +96,8 @@ impl Signature {
             is_signature(&key, &format!("{ALGORITHM}\n{context}\n{request}"), &self.signature)
         };
         let path: Vec<u8> = percent_decode_str(&head.path).collect();
-        // Some clients sign the path as they send it, though they encode other characters than S3 does.
+        // Also try the path as sent: some clients sign their own percent-encoding instead of the canonical
+        // one.
         if !fits(&percent_encode(&path, PATH_ENCODE_SET).to_string()) && !fits(&head.path) {
             return Err(mismatch());
         }
@@ -119,14 +120,14 @@ impl Signature {
     /// Requires `host` and the `x-amz-*` headers to be signed. Otherwise whoever has a URL for an upload could add `x-amz-copy-source`, and read another object.
     fn check_coverage(&self, head: &Head) -> Result<()> {
         let signed: Vec<&str> = self.signed_headers.split(';').collect();
-        // A name that is repeated would make a canonical request of any size.
+        // Refuse repeated header names, with which a caller could inflate the canonical request.
         if signed.iter().collect::<std::collections::BTreeSet<_>>().len() < signed.len()
             || self.signed_headers.bytes().any(|byte| byte.is_ascii_uppercase())
         {
             return Err(Kind::AccessDenied.because("signed headers must be named once, and in lower case"));
         }
-        // Two header lines have the same signature as one line with a comma, but the first alone would name
-        // another object.
+        // The header `a,b` has the same signature as two headers `a` and `b`, but the gateway would then copy
+        // the object `a`.
         if head.headers.get_all("x-amz-copy-source").iter().count() > 1 {
             return Err(Kind::AccessDenied.because("the request has more than one x-amz-copy-source"));
         }
@@ -169,7 +170,7 @@ fn skewed(stamp: &str, now: u64) -> crate::http::error::Error {
     Kind::RequestTimeTooSkewed.because(format!("it is {now} here, but {stamp} at the client; set the clocks"))
 }
 
-/// The access key ID and the scope. Any region will do.
+/// Splits a credential into access key ID and scope. Accepts any region.
 pub fn credential(text: &str, stamp: &str, kind: Kind) -> Result<(String, String)> {
     match text.rsplitn(5, '/').collect::<Vec<_>>()[..] {
         ["aws4_request", "s3", _region, day, id] if stamp.get(..8) == Some(day) => {
@@ -193,7 +194,8 @@ pub fn is_signature(key: &hmac::Key, text: &str, hex: &str) -> bool {
     HEXLOWER.decode(hex.as_bytes()).is_ok_and(|tag| hmac::verify(key, text.as_bytes(), &tag).is_ok())
 }
 
-/// Checks the signatures in a body. Each covers the one before it, and the first that of the request.
+/// Verifies the chained signatures of a chunked body. Each signature covers the previous one, starting with
+/// the request's.
 #[derive(Clone)]
 pub struct ChunkSigner {
     key: hmac::Key,
@@ -207,7 +209,7 @@ impl ChunkSigner {
         self.check("PAYLOAD", &format!("{EMPTY_SHA256}\n{}", HEXLOWER.encode(data.as_ref())), signature)
     }
 
-    /// `lines` each end with a line feed.
+    /// Verifies the trailer's signature. Each line in `lines` must end with a line feed.
     pub fn check_trailer(&mut self, lines: &str, signature: &str) -> Result<()> {
         self.check("TRAILER", &HEXLOWER.encode(digest(&SHA256, lines.as_bytes()).as_ref()), signature)
     }

@@ -21,7 +21,7 @@ impl Tags {
         Tags::parse(head.header("x-amz-tagging").unwrap_or(""))
     }
 
-    /// An attribute that a program on a mount has spoiled counts as no tags.
+    /// Reads an object's tags. A malformed attribute, which a mount can write, yields no tags.
     pub fn of_object(attributes: &Attributes) -> Tags {
         Tags::parse(Xattr::Tags.get(attributes).unwrap_or("")).unwrap_or_default()
     }

@@ -44,7 +44,7 @@ const SUBRESOURCES: &[(&[&str], &str)] = &[
 /// Parameters that select a supported operation, but only with another method or target.
 const MISPLACED: [&str; 5] = ["attributes", "delete", "location", "uploadId", "uploads"];
 
-/// Refuses a parameter that the operation does not know. A read ignores one that means nothing in S3.
+/// Refuses a parameter that the operation does not know. Reads ignore parameters that have no meaning in S3.
 pub fn check_unknown_param(head: &Head, name: &str) -> Result<()> {
     match SUBRESOURCES.iter().find(|(names, _)| names.contains(&name)) {
         Some((_, feature)) => Err(not_implemented(feature)),
@@ -69,7 +69,7 @@ const HEADERS: &[(&str, &[&str], &str)] = &[
     ("x-amz-write-offset-bytes", &[], "appending through S3; use a mount"),
 ];
 
-/// All of these are stored, and reported, as `STANDARD`.
+/// The accepted storage classes. All are stored and reported as `STANDARD`.
 const STORAGE_CLASSES: [&str; 8] = [
     "STANDARD",
     "STANDARD_IA",

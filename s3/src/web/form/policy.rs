@@ -29,7 +29,7 @@ impl Condition {
 
     fn allows(&self, value: &str) -> bool {
         match self.is_prefix {
-            // Of a list of types, browsers take the last.
+            // Check every type in a list, since browsers use the last one.
             true if self.field == "content-type" => {
                 value.split(',').all(|kind| kind.trim().starts_with(&self.text))
             }
@@ -40,7 +40,7 @@ impl Condition {
 }
 
 pub struct Policy {
-    /// In seconds since 1970.
+    /// When the form expires, in seconds since 1970.
     expiration: i64,
     conditions: Vec<Condition>,
     /// The lengths that the file may have, in bytes.

@@ -1,5 +1,5 @@
-//! Bounds the number of forms whose signatures have not been checked. A new one takes the place of the oldest,
-//! so strangers cannot lock others out by sending forms slowly.
+//! Bounds the number of forms whose signatures are not yet verified. A new form evicts the oldest, so that
+//! anonymous callers cannot lock others out by sending forms slowly.
 
 use crate::http::error::{Kind, Result};
 use std::collections::VecDeque;
