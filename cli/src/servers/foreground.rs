@@ -173,8 +173,9 @@ fn recover_master(
     }
     println!("chunks whose replicas have changed since: {}", done.moved);
     println!("chunks of unknown files, each now a file in {FOUND}: {}", done.found);
-    if done.purged > 0 {
-        println!("deleted files whose space was freed since, and that cannot be restored: {}", done.purged);
+    if !done.purged.is_empty() {
+        let what = "entries of the trash whose data was freed since, wholly or in part";
+        println!("{}", format_files(what, &done.purged));
     }
     if done.unnamed > 0 {
         println!("files that had no name yet, now in {FOUND}: {}", done.unnamed);
@@ -188,6 +189,10 @@ fn recover_master(
         println!("chunks of unknown files that could not be put there: {}", done.left);
     }
     println!("{}", format_files("files with a missing chunk (deleted since, or lost)", &done.missing));
+    if done.lost_in_history > 0 {
+        println!("missing chunks of snapshots and of the trash: {}", done.lost_in_history);
+        println!("  They count as lost until you delete those snapshots, and run `cairn admin empty-trash`.");
+    }
     if !done.truncated.is_empty() {
         let what = "files that were truncated since (what is gone is left out, or reads as zeros)";
         println!("{}", format_files(what, &done.truncated));
@@ -235,7 +240,8 @@ fn recovered_json(config: &Config, done: &Recovered, accepted: &AcceptedLoss) ->
         "moved": done.moved,
         "found": done.found,
         "unnamed": done.unnamed,
-        "purged": done.purged,
+        "purged": paths(&done.purged),
+        "lost_in_history": done.lost_in_history,
         "uploads": Vec::from_iter(done.uploads.iter().map(|upload| json!({
             "object": String::from_utf8_lossy(&upload.object),
             "parts": String::from_utf8_lossy(&upload.parts),

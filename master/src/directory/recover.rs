@@ -114,7 +114,8 @@ pub fn recover(
     }
     let wall =
         SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).context("the clock is before 1970")?;
-    let lost: Vec<StoreId> = lost.iter().copied().filter(|id| old.state.store(*id).is_some()).collect();
+    let (lost, unknown): (Vec<StoreId>, _) = lost.iter().partition(|id| old.state.store(**id).is_some());
+    survey.add_newer_stores(unknown, &old.state);
     let recovered = old.state.recover(survey, &lost, wall.as_nanos() as i64);
     let recovered = recovered.map_err(|refusal| anyhow::anyhow!("{refusal}"))?;
     old.state.record_restore(&from.display().to_string(), wall.as_nanos() as i64);

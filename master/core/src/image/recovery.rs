@@ -110,7 +110,7 @@ pub struct Survey {
     accepts_outdated: bool,
     /// The latest generation of the masters that a store with strips has recorded.
     generation: u16,
-    /// Stores that are newer than the recovered state, according to the stores with strips.
+    /// Stores that are newer than the recovered state, according to the stores with strips or the administrator.
     newer_stores: BTreeSet<StoreId>,
 }
 
@@ -166,8 +166,12 @@ impl Survey {
     /// Adds what a store with strips remembers of the cluster. `state` is the one that is being recovered.
     pub fn add_remembered(&mut self, cluster: RememberedCluster, state: &Metadata) {
         self.generation = self.generation.max(cluster.generation);
-        self.newer_stores
-            .extend(cluster.stores.into_iter().filter(|id| id.0 >= state.stores.tables().next_store));
+        self.add_newer_stores(cluster.stores, state);
+    }
+
+    /// Adds the stores that `state` does not know yet. Those that do not report count as lost.
+    pub fn add_newer_stores(&mut self, stores: Vec<StoreId>, state: &Metadata) {
+        self.newer_stores.extend(stores.into_iter().filter(|id| id.0 >= state.stores.tables().next_store));
     }
 
     pub fn add_strip(&mut self, by: StoreId, strip: ReportedStrip) {
@@ -208,8 +212,10 @@ pub struct Recovered {
     pub left: u64,
     /// Files that had no name yet, and have data. They are in `FOUND` now.
     pub unnamed: u64,
-    /// Files that were deleted already, and whose data was freed since. The recovery has removed them.
-    pub purged: u64,
+    /// The paths of the trash entries from which the recovery has removed files, since their data was freed.
+    pub purged: Vec<Vec<u8>>,
+    /// Lost chunks that belong only to snapshots or deleted files, so that `missing` cannot name them.
+    pub lost_in_history: u64,
     /// Multipart uploads that had parts. They may have been completed since.
     pub uploads: Vec<FoundUpload>,
     /// Files with a chunk that cannot be read: deleted since, or lost with their stores.
@@ -263,15 +269,15 @@ impl Metadata {
         let mut done = Recovered { uploads: self.rescue_uploads(wall_ns), ..Recovered::default() };
         let mut unnamed = BTreeSet::new();
         let mut freed = BTreeSet::new();
-        // Stores that the recovered state knows as lost cannot have received data since.
-        let new_losses = Losses { stores: lost.len() + unknown, ..losses };
+        // A chunk that no store reports was freed, unless it may have been on a lost store.
+        let have_all_reported = lost.is_empty() && unknown == 0;
         for handle in self.chunks.iter().map(|(handle, _)| handle).collect::<Vec<_>>() {
             let copies = chunks.remove(&handle).unwrap_or_default();
-            self.recover_chunk(handle, &copies, losses, &mut done);
-            let Chunk { file, want, .. } = self.chunks[&handle];
-            if copies.all(handle).next().is_none() && !new_losses.may_hide_writes(want) {
+            if have_all_reported && copies.all(handle).next().is_none() && !self.is_lost(handle) {
                 freed.insert(handle);
             }
+            self.recover_chunk(handle, &copies, losses, &mut done);
+            let file = self.chunks[&handle].file;
             if (copies.length > 0 || copies.strips.latest().is_some()) && self.unnamed.is_upload(file) {
                 unnamed.insert(file);
             }
@@ -282,6 +288,7 @@ impl Metadata {
             unnamed.into_iter().filter(|file| self.link_into_lost_found(*file, wall_ns).is_ok()).count()
                 as u64;
         done.purged = self.purge_freed_files(&freed, wall_ns);
+        done.lost_in_history = self.lost_chunks_outside_live_files();
         for (handle, copies) in chunks {
             let is_deleted = |(store, copy)| self.removals.deletion(store, copy) == Some(Epoch::DELETED);
             let strips = copies.latest_strips();

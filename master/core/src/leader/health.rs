@@ -349,7 +349,7 @@ impl HealthCheck<'_> {
         }
         let lost_store = lost.down.first().map_or(String::new(), StoreId::to_string);
         let restore = format!(
-            "Restore these files from a backup, or delete them, and empty the trash: `cairn admin empty-trash`. `cairn admin accept-loss {lost_store}` lists the files that were on that store."
+            "Restore these files from a backup, or delete them, and empty the trash: `cairn admin empty-trash`. `cairn admin accept-loss {lost_store}` lists the files that were on that store. Snapshots keep lost chunks until they are deleted."
         );
         let may_return = |id: &&StoreId| !self.stores.is_declared_lost(**id);
         let start = format!(

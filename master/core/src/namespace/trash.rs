@@ -269,7 +269,12 @@ impl Metadata {
 
     /// Deletes files that have no name in the live tree at once, with their entries in the trash and their
     /// names in deleted directories.
-    pub(crate) fn purge(&mut self, files: &BTreeSet<FileId>, now: i64) {
+    /// Returns the paths of the trash entries that held them.
+    pub(crate) fn purge(&mut self, files: &BTreeSet<FileId>, now: i64) -> Vec<Vec<u8>> {
+        let tops: BTreeSet<FileId> = files.iter().flat_map(|file| [*file, self.tree.top_of(*file)]).collect();
+        let mut known = BTreeMap::new();
+        let entries = self.trash.visible((0, FileId(0))).filter(|((_, top), _)| tops.contains(top));
+        let paths = entries.map(|(_, entry)| self.trashed_path(None, entry, &mut known)).collect();
         let directories: BTreeSet<FileId> = files.iter().flat_map(|file| self.tree.parents(*file)).collect();
         for directory in directories {
             let entries = self.tree.entries(directory).filter(|(file, _)| files.contains(file));
@@ -283,6 +288,7 @@ impl Metadata {
             }
             self.delete_unnamed(file, now);
         }
+        paths
     }
 
     /// Marks an unnamed file for deletion at the next opportunity.

@@ -515,7 +515,8 @@ fn files_that_were_deleted_before_the_backup_and_freed_after_it_are_not_lost_dat
     let done = backup.recover(survey(&d.state, &mut Chance(1)), &[], 7).unwrap();
     backup.check();
     assert_eq!(backup.health().lost_chunks(), 1, "only the file that has a name counts");
-    assert_eq!((done.purged, done.missing), (4, vec![b"/live".to_vec()]));
+    assert_eq!(done.purged, ["/trashed", "/linked", "/tree"].map(str::as_bytes));
+    assert_eq!((done.missing, done.lost_in_history), (vec![b"/live".to_vec()], 0));
     d.state = backup;
     for (path, refusal) in [("/restored", None), ("/tree", None), ("/trashed", Some(Code::NotInTrash))] {
         assert_eq!(code(&d.mutate(Mutation::Undelete { path: path.into(), to: path.into() })), refusal);
@@ -525,7 +526,11 @@ fn files_that_were_deleted_before_the_backup_and_freed_after_it_are_not_lost_dat
 
 #[test]
 fn deleted_files_stay_if_lost_stores_may_have_had_their_data() {
-    let (mut backup, _) = backup_with_deleted_files();
-    let done = backup.recover(Survey::default(), &[StoreId(1), StoreId(2)], 7).unwrap();
-    assert_eq!((done.purged, backup.health().lost_chunks()), (0, 6));
+    let (backup, d) = backup_with_deleted_files();
+    for (known, newer) in [(vec![StoreId(1)], vec![]), (vec![], vec![StoreId(9)])] {
+        let mut survey = survey(&d.state, &mut Chance(1));
+        survey.add_newer_stores(newer, &backup);
+        let done = backup.clone().recover(survey, &known, 7).unwrap();
+        assert_eq!((done.purged.len(), done.lost_in_history), (0, 4));
+    }
 }
